@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 77;
+    revision constant int := 80;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -131,7 +131,8 @@ begin
                        ('schedule', 'begun_for', 20261229000000, true),
                        ('scheduled_run', 'fence', 20261230000000, true),
                        ('fenced_session', 'server_start', 20261231000100, false),
-                       ('latest_run', 'exactly_once', 20261231000200, true)
+                       ('latest_run', 'exactly_once', 20261231000200, true),
+                       ('exempt_table', 'table_name', 20270105000000, true)
                ) t (name, own_column, version, needs_key)
           join pg_class c on c.relnamespace = to_regnamespace('fencegate') and c.relname = t.name
           join pg_attribute a on a.attrelid = c.oid and a.attname = t.own_column
@@ -174,6 +175,7 @@ as $$
         ('acquire_slot_as_owner', 'name,slots,ttl,label,nonce,waits'),
         ('add_token', 'token'),
         ('admits', 'fence,hash'),
+        ('ancestors', 'relation'),
         ('backend_start', 'pid'),
         ('begin_on_workers', ''),
         ('begin_run', 'fence,token,scheduled_for,backfill,exactly_once'),
@@ -181,6 +183,7 @@ as $$
         ('broken_protections', ''),
         ('check_concurrent_change', ''),
         ('check_concurrently_changed', 'relation'),
+        ('check_login_hash', 'fence,hash,relation'),
         ('check_row', ''),
         ('check_rows', ''),
         ('check_schema_change', ''),
@@ -207,6 +210,7 @@ as $$
         ('ended_lease', null),
         ('enter', 'fence,token'),
         ('enter_session', 'fence,token'),
+        ('exempt_table', null),
         ('exit_lock', ''),
         ('fence_nonce', 'nonce,fence'),
         ('fence_of_token', 'hash'),
@@ -223,8 +227,11 @@ as $$
         ('format_table', 'titles,cells'),
         ('format_time', 'at'),
         ('gap_around', 'fence,moment'),
+        ('has_arrived', 'fence'),
         ('has_new_partition', 'relation'),
+        ('has_optional_tables', ''),
         ('has_parent', 'relation'),
+        ('has_sessions', 'token'),
         ('has_succeeded', 'fence,token'),
         ('has_unchecked_token', ''),
         ('has_written', 'pid'),
@@ -238,6 +245,7 @@ as $$
         ('is_completed', 't'),
         ('is_connected', 's'),
         ('is_current_lock', 'key'),
+        ('is_exempt', 'relation'),
         ('is_far_ahead', 'scheduled_for'),
         ('is_fence_column', 'relation,name'),
         ('is_fence_name', 'name'),
@@ -258,6 +266,7 @@ as $$
         ('is_ttl', 'ttl'),
         ('jobs', 'prefixes,names,search'),
         ('jobs_report', 'fence,max_jobs'),
+        ('jobs_without_token', ''),
         ('join_queue', 'queue,nonce,ahead,held_since,slots,number'),
         ('key_text', 'value'),
         ('known_failure', 'fence,hash'),
@@ -274,15 +283,20 @@ as $$
         ('lifted_protection', null),
         ('limit_idle_time', 'longest'),
         ('lock_token', 'holder'),
+        ('login_hash', ''),
         ('longest_lock_wait', ''),
         ('lost_protections', ''),
+        ('make_optional', 'target'),
         ('make_token', 'number,nonce,server_run'),
+        ('may_write', 'role,relation'),
         ('migration', null),
         ('missing_grant', ''),
+        ('new_children', ''),
         ('new_version', ''),
         ('note_protected_schemas', ''),
         ('number_floor', null),
         ('open_access', 'hash'),
+        ('optional_schema', null),
         ('other_fence', 'tokens'),
         ('outdated_protections', ''),
         ('overdue_report', 'fence,period'),
@@ -294,6 +308,7 @@ as $$
         ('printable', 'content'),
         ('protect', 'target,fence,fence_column,mode,operations'),
         ('protect', 'target,fence,fence_column,mode,operations,fence_prefix'),
+        ('protect_flags', 'fence,fence_column,mode,operations'),
         ('protect_schema', 'target,fence'),
         ('protected_schema', null),
         ('protected_table', null),
@@ -307,6 +322,7 @@ as $$
         ('recent_runs', 'job_name,is_scheduled'),
         ('recent_times', 'fence'),
         ('record', null),
+        ('record_arrival', ''),
         ('record_force_release', 'fence,number,forced_by,reason'),
         ('record_late_release', 'fence,hash,outcome,exit_code,job'),
         ('record_lease', 'ended,outcome,exit_code,job,successor'),
@@ -324,7 +340,9 @@ as $$
         ('release', 'fence,token,end_writers,unused,failed,exit_code,job'),
         ('release_as_owner', 'fence,token,end_writers,unused,failed,exit_code,job'),
         ('release_idle', 'fence,token'),
+        ('remember_exemption', 'schema,table_name'),
         ('remember_protection', 'target,fence,fence_column,mode,operations'),
+        ('remember_schema', 'schema'),
         ('renew', 'fence,token,ttl,regained'),
         ('renew_many', 'fences,tokens'),
         ('renew_protections', 'timeout'),
@@ -339,6 +357,7 @@ as $$
         ('require_once', 'once'),
         ('require_recent_snapshot', 'fence'),
         ('require_scheduled_time', 'scheduled_for'),
+        ('require_tables_in', 'schema'),
         ('require_token', 'fence,token'),
         ('require_ttl', 'ttl'),
         ('reserved_until', 't'),
@@ -372,6 +391,7 @@ as $$
         ('takeover_warning', ''),
         ('terminate_session', 'pid'),
         ('timeline', ''),
+        ('token_arrival', null),
         ('token_for', 'fence,tokens'),
         ('token_hash', 'token'),
         ('token_lock', 'holder'),
@@ -379,6 +399,7 @@ as $$
         ('troubled_fences', null),
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
+        ('unfenced_tables', 'fence,writer'),
         ('uninstall', 'delete_records'),
         ('unprotect', 'target'),
         ('unprotect_schema', 'target'),
@@ -395,6 +416,7 @@ as $$
         ('wake_next', 'fence'),
         ('wanted_triggers', 'target,fence,fence_column,mode,operations'),
         ('was_released', 'fence,hash'),
+        ('watch_job', 'fence,token'),
         ('write_record', 'token_fence,token_number,token_holder,record_key,content,record_type'),
         ('write_records', 'fences,numbers,holders,tokens,keys,puts,contents,content_types,conditions,versions,replaced,waits'),
         ('writers', 'key')
@@ -1212,6 +1234,39 @@ begin
 end;
 $$;
 $file$)
+,(20270105000000, 'remember optional schemas',
+  'd443cd03e32b220114c55df0d71d1cd7ef901bfa0acbf14524804b901d9aaed839ded15be86721b9dd331d4e745bb540', $file$
+create table fencegate.optional_schema (
+    name name primary key
+);
+
+comment on table fencegate.optional_schema is 'The schemas of `fencegate protect --all-tables`.';
+
+-- By name, so that a row also applies to a table that is created or replaced later.
+create table fencegate.exempt_table (
+    schema_name name not null,
+    table_name  name not null,
+    primary key (schema_name, table_name)
+);
+
+comment on table fencegate.exempt_table is 'The tables that are left unprotected on purpose.';
+$file$)
+,(20270105000001, 'record token arrivals',
+  '23a329859a481c97950f706cd2b6f6df7ff376c7573cc0f1fd1779f25f64af1e01cdfdad641a6653c1128fad3c37c9e4', $file$
+-- It has no unique index, so that no insert waits for another transaction.
+create table fencegate.token_arrival (
+    fence   text collate "C" not null,
+    -- Null if a write has carried a token of this fence. Otherwise the token that `run` has passed on.
+    awaited bigint
+);
+
+create index token_arrival_fence on fencegate.token_arrival (fence);
+
+-- Otherwise a publication of all tables would make its deletes fail.
+alter table fencegate.token_arrival replica identity full;
+
+comment on table fencegate.token_arrival is 'Whether the tokens of `fencegate run` reach protected tables.';
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1237,8 +1292,150 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 77$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 80$$;
 
+
+-- sql/arrivals/has_arrived.sql
+execute $file$
+-- Returns whether a write to a protected table has ever carried a token of `fencegate run` for this fence.
+create or replace function fencegate.has_arrived(fence text) returns boolean
+    language sql stable
+    return exists (select from fencegate.token_arrival a
+                    where a.fence = has_arrived.fence collate "C" and a.awaited is null);
+$file$;
+
+-- sql/arrivals/has_sessions.sql
+execute $file$
+-- Returns whether another session is known to have this token: it has logged in with the token's hash, or is
+-- writing under the token. `fencegate run` then goes on waiting for the background steps of a scheduled job.
+create or replace function fencegate.has_sessions(token text) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    hash bytea := fencegate.token_hash(token);
+begin
+    return exists (select from pg_stat_activity a
+                    where a.application_name = 'fencegate:' || encode(hash, 'base64'))
+        or exists (select from fencegate.writers(fencegate.token_lock(hash)));
+end;
+$$;
+$file$;
+
+-- sql/arrivals/jobs_without_token.sql
+execute $file$
+-- Lists the fences whose commands under `fencegate run` have never written to a protected table with their
+-- token. A later lease that fencegate.watch_job has not seen, as with --explicit-token, takes a fence off the
+-- list.
+create or replace function fencegate.jobs_without_token() returns table (name text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    select distinct a.fence from fencegate.token_arrival a
+      join fencegate.current_token t on t.name = a.fence and t.number = a.awaited
+     where not fencegate.has_arrived(a.fence);
+end;
+$file$;
+
+-- sql/arrivals/login_hash.sql
+execute $file$
+-- Returns the token's hash with which this session has logged in, or null. `fencegate run` puts `fencegate:`
+-- and the hash in Base64 into PGAPPNAME, which reaches Postgres even if a program replaces or ignores
+-- PGOPTIONS. Other sessions can read the hash, but no table accepts it in place of a missing token.
+--
+-- A name that was set after the login does not count, because PgBouncer 1.18 leaves one client's name to the
+-- next client that has none.
+create or replace function fencegate.login_hash() returns bytea
+    language plpgsql volatile
+as $$
+declare
+    name text := current_setting('application_name');
+begin
+    if not (name ^@ 'fencegate:' and length(name) = 54 and name ~ '^fencegate:[A-Za-z0-9+/]+=$') then
+        return null;
+    -- A reset shows the value of the login, at a fraction of the cost of pg_settings.
+    elsif set_config('application_name', null, true) <> name then
+        name := set_config('application_name', name, true);
+        return null;
+    end if;
+    return decode(substr(name, 11), 'base64');
+end;
+$$;
+$file$;
+
+-- sql/arrivals/record_arrival.sql
+execute $file$
+-- Records that a write has carried the tokens of this session. Until that has happened for a fence,
+-- `fencegate run` gives its command the setting fencegate.arrival = pending, which makes the triggers call
+-- this function. The setting then changes, so a session calls it once. A rollback undoes both changes.
+create or replace function fencegate.record_arrival() returns void
+    language plpgsql volatile set enable_seqscan = off
+as $$
+declare
+    fence text;
+begin
+    if current_setting('transaction_read_only') = 'on' then
+        return;
+    end if;
+    for fence in
+        select fencegate.fence_of_token(h.hash)
+          from (select fencegate.token_hash(t)
+                  from string_to_table(current_setting('fencegate.token', true), ' ') t
+                union
+                select fencegate.login_hash()) h (hash)
+    loop
+        continue when fence is null;
+        -- In a serializable transaction, this read could cause 40001. fencegate.watch_job deletes duplicates.
+        if current_setting('transaction_isolation') <> 'serializable' then
+            continue when fencegate.has_arrived(fence);
+        end if;
+        insert into fencegate.token_arrival (fence) values (fence);
+    end loop;
+    perform set_config('fencegate.arrival', 'recorded', false);
+end;
+$$;
+$file$;
+
+-- sql/arrivals/watch_job.sql
+execute $file$
+-- Tells `fencegate run` which checks its command needs. It is called before the command, and again after it.
+--
+-- A table in optional mode accepts writes without a token, so it cannot tell if a driver or a pooler has
+-- dropped one. If the database has such tables, the fence is therefore listed in
+-- fencegate.jobs_without_token, until a write has carried its token. `has_arrived` is null if there are no
+-- such tables, or if the token is not current in this database.
+create or replace function fencegate.watch_job(
+    fence text, token text,
+    out has_protections boolean, out has_optional_tables boolean, out has_arrived boolean
+)
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    number bigint;
+    row_count bigint;
+begin
+    has_optional_tables := fencegate.has_optional_tables();
+    has_protections := has_optional_tables or exists (select from fencegate.protected_table);
+    if not has_optional_tables then
+        return;
+    end if;
+    select t.number into number from fencegate.current_token t
+     where t.holder = fencegate.token_hash(token) and t.name = fence collate "POSIX";
+    if not found then
+        return;
+    end if;
+    has_arrived := fencegate.has_arrived(fence);
+    select count(*) into row_count from fencegate.token_arrival a where a.fence = watch_job.fence collate "C";
+    if not has_arrived or row_count > 1 then
+        -- One statement, so that an arrival that commits meanwhile is not lost.
+        with deleted as (
+            delete from fencegate.token_arrival a where a.fence = watch_job.fence collate "C"
+            returning a.awaited)
+        insert into fencegate.token_arrival (fence, awaited)
+        select watch_job.fence,
+               case when not exists (select from deleted d where d.awaited is null) then number end;
+    end if;
+end;
+$$;
+$file$;
 
 -- sql/fences/clock.sql
 execute $file$
@@ -1303,6 +1500,7 @@ begin
             perform fencegate.record_lease(seen, 'expired');
         end if;
         delete from fencegate.current_token t where t.name = seen.name;
+        delete from fencegate.token_arrival a where a.fence = seen.name;
         delete from fencegate.latest_run l
          where l.fence = seen.name and not exists (select from fencegate.schedule s where s.fence = l.fence);
         highest := greatest(highest, seen.number);
@@ -4153,6 +4351,18 @@ end;
 $$;
 $file$;
 
+-- sql/protections/ancestors.sql
+execute $file$
+-- Returns a table, and all tables that it inherits from or is a partition of.
+create or replace function fencegate.ancestors(relation regclass) returns setof regclass
+    language sql stable set search_path = pg_catalog, pg_temp rows 2
+begin atomic
+    with recursive tree (id) as (
+        select relation::oid union select i.inhparent from pg_inherits i join tree on i.inhrelid = tree.id)
+    select tree.id::regclass from tree;
+end;
+$file$;
+
 -- sql/tables/check_row.sql
 execute $file$
 -- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
@@ -4385,7 +4595,8 @@ execute $file$
 --   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
 --   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
 --
--- Optional mode has the triggers of a table with one fence, but they fire only in a transaction with a token.
+-- In optional mode, the triggers fire only in a transaction with a token or a fencegate.login_hash. Its
+-- statement trigger sees only truncate, so that other writers evaluate that condition only for their rows.
 create or replace function fencegate.wanted_triggers(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns table (relation regclass, name name, definition text)
@@ -4406,7 +4617,8 @@ declare
     hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
     -- It spares a writer without a token every call of our functions. Keep it short: Postgres reads a
     -- trigger's condition again for each statement.
-    has_token constant text := 'current_setting(''fencegate.token'', true) <> ''''';
+    has_token constant text := '(current_setting(''fencegate.token'', true) <> '''' '
+                               'or starts_with(current_setting(''application_name''), ''fencegate:''))';
     -- Both are null for a table that is not in a partition tree.
     parts oid[];
     levels int[];
@@ -4479,7 +4691,7 @@ begin
             return next;
         end loop;
 
-        events := case when not by_column then operations end;
+        events := case when not by_column and not is_optional then operations end;
         -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
         if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
             events := events || array['truncate'];
@@ -4506,6 +4718,7 @@ begin atomic
     select p.* from fencegate.present_protections() p
      where not exists (select from fencegate.own_triggers(p.relation) t
                         where t.tgname like 'fencegate\_row\_%')
+           and p.mode <> 'optional'
            -- `drop column ... cascade` of the fence column drops the row triggers, too.
            and (p.fence_column is null or fencegate.is_fence_column(p.relation, p.fence_column))
         -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers is slow, so it
@@ -4518,7 +4731,15 @@ begin atomic
                                         where o.tgname like 'fencegate\_move%'))
            then exists (
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
-                where w.name = 'fencegate_move') end;
+                where w.name = 'fencegate_move') end
+    union all
+    -- In optional mode, triggers that fire for statements do not see a fencegate.login_hash.
+    select p.relation, p.fence, p.fence_column, p.mode, statement.operations
+      from fencegate.present_protections() p, fencegate.own_triggers(p.relation) t,
+           lateral (select array(
+               select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
+                where t.tgtype & e.bit > 0)) statement (operations)
+     where p.mode = 'optional' and t.tgname = 'fencegate_statement' and statement.operations <> '{}';
 end;
 $file$;
 
@@ -4777,7 +4998,8 @@ begin atomic
                      select from fencegate.own_triggers(c.oid) t
                       where t.tgname = w.name and t.tgargs = expected.arguments
                         and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence is not null
+                                                                       and p.fence_column is null)::int)))
             or c.oid in (
                 select part.id from pg_trigger t
                  cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) part (id)
@@ -4881,6 +5103,26 @@ begin atomic
 end;
 $file$;
 
+-- sql/protections/has_optional_tables.sql
+execute $file$
+-- Returns whether a table is in optional mode or has lost that mode, or a schema's future tables get it.
+create or replace function fencegate.has_optional_tables() returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    if exists (select from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name)
+       or exists (select from pg_trigger t
+                   where t.tgargs = (select fencegate.trigger_arguments(null, null, 'optional'))) then
+        return true;
+    -- The next query takes long to plan.
+    elsif not exists (select from fencegate.protected_table p where p.mode = 'optional') then
+        return false;
+    end if;
+    return exists (select from fencegate.protections() p where p.mode = 'optional');
+end;
+$$;
+$file$;
+
 -- sql/protections/inherits_trigger.sql
 execute $file$
 -- Returns whether a partition has inherited a trigger that does the work of its own one with this name. It is
@@ -4894,6 +5136,22 @@ begin
          where own.tgrelid = relation and own.tgname = name and t.tgparentid <> 0 and t.tgenabled = 'A'
            -- An old snapshot still shows the triggers that went when the partition was detached.
            and pg_describe_object(t.tableoid, t.oid, 0) is not null);
+end;
+$$;
+$file$;
+
+-- sql/protections/is_exempt.sql
+execute $file$
+-- Returns whether a table without triggers is left unprotected on purpose, by its own name or that of a
+-- parent.
+create or replace function fencegate.is_exempt(relation regclass) returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+begin
+    return not exists (select from fencegate.own_triggers(relation)) and exists (
+        select from fencegate.ancestors(relation) a
+          join pg_class c on c.oid = a join pg_namespace n on n.oid = c.relnamespace
+          join fencegate.exempt_table e on (e.schema_name, e.table_name) = (n.nspname, c.relname));
 end;
 $$;
 $file$;
@@ -4946,6 +5204,8 @@ end if;
 -- sql/protections/unprotect.sql
 execute $file$
 -- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
+-- A table in optional mode, or in a schema of `protect --all-tables`, stays unprotected until
+-- fencegate.protect.
 create or replace function fencegate.unprotect(target regclass) returns void
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
@@ -4956,6 +5216,11 @@ begin
         raise exception '% is a partition', target
             using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
     end if;
+    perform fencegate.remember_exemption(n.nspname, c.relname)
+       from pg_class c join pg_namespace n on n.oid = c.relnamespace
+      where c.oid = target and c.relkind in ('r', 'p') and pg_has_role(c.relowner, 'usage')
+        and (n.nspname in (select s.name from fencegate.optional_schema s)
+             or (fencegate.protection_of(target)).is_optional);
     for part in
         with recursive tree (id) as (
             select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
@@ -5054,15 +5319,10 @@ begin
                 using errcode = 'invalid_parameter_value',
                       hint = 'Protect the partitioned table in another mode, or unprotect it first.';
         end if;
-        -- This mode is for all tables of a schema, and one warning is enough for them.
-        if takeover_warning is not null and exists (
-            select from pg_trigger t where t.tgargs = (select fencegate.trigger_arguments(null, null, mode)))
-        then
-            takeover_warning := null;
-        end if;
     end if;
 
     perform fencegate.create_triggers(target, fence_or_prefix, fence_column, mode, guarded);
+    perform fencegate.remember_protection(target, fence_or_prefix, fence_column, mode, guarded);
     if relation.relkind = 'p' then
         -- A partition may have been protected before it became one.
         perform fencegate.remember_protection(p.relid, null, null, null, null)
@@ -5071,10 +5331,10 @@ begin
         for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
             continue when mode = 'optional'
                       and (fencegate.protection_of(child)).arguments <> coalesce(former, '');
+            continue when mode = 'optional' and fencegate.is_exempt(child);
             perform fencegate.protect(child, fence, fence_column, mode, operations, fence_prefix);
         end loop;
     end if;
-    perform fencegate.remember_protection(target, fence_or_prefix, fence_column, mode, guarded);
 
     for child in
         select p.relid from pg_partition_tree(target) p join pg_class c on c.oid = p.relid
@@ -5083,9 +5343,11 @@ begin
         raise warning 'the partition % is a foreign table: its server can commit after the lease', child
             using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
     end loop;
+    -- Once for each transaction, which may protect hundreds of tables.
     if takeover_warning is not null
-       and not exists (select from pg_inherits i where i.inhrelid = target) then
+       and current_setting('fencegate.has_warned', true) is distinct from 'on' then
         raise warning '%', takeover_warning;
+        perform set_config('fencegate.has_warned', 'on', true);
     end if;
     if fencegate.pattern_warning(fence_or_prefix) is not null
        and not exists (select from pg_inherits i where i.inhrelid = target) then
@@ -5160,6 +5422,58 @@ begin atomic
 end;
 $file$;
 
+-- sql/protections/make_optional.sql
+execute $file$
+-- Gives a table optional mode, for `fencegate protect --all-tables` and `fencegate run`. Returns false if the
+-- table has another protection, or is exempt. A table that has the mode already keeps its operations.
+create or replace function fencegate.make_optional(target regclass) returns boolean
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    present record;
+begin
+    -- Lock first, so that the next statement sees a protection that an open transaction is adding. For
+    -- another role's table, fencegate.protect has the better error.
+    if (select pg_has_role(c.relowner, 'usage') from pg_class c
+         where c.oid = target and c.relkind in ('r', 'p')) then
+        execute format('lock table only %s in share row exclusive mode', target);
+    end if;
+    present := fencegate.protection_of(target);
+    if not coalesce(present.is_optional, not fencegate.is_exempt(target)) then
+        return false;
+    end if;
+    perform fencegate.protect(
+        target, mode => 'optional',
+        operations => coalesce(array_to_string(present.operations, ','), 'insert,update,delete'));
+    return true;
+end;
+$$;
+$file$;
+
+-- sql/protections/may_write.sql
+execute $file$
+-- Returns whether a role may change the rows of a table, or of one of its columns.
+create or replace function fencegate.may_write(role oid, relation oid) returns boolean
+    language sql stable
+    return has_table_privilege(role, relation, 'delete, truncate')
+        or has_any_column_privilege(role, relation, 'insert, update');
+$file$;
+
+-- sql/protections/new_children.sql
+execute $file$
+-- Lists the tables without triggers that inherit from a table in optional mode. Unlike a partition, such a
+-- table gets no trigger from its parent, although a write to the parent reaches its rows.
+create or replace function fencegate.new_children() returns setof regclass
+    language sql stable set search_path = pg_catalog, pg_temp set jit = off rows 2
+begin atomic
+    select distinct c.oid::regclass
+      from pg_inherits i join pg_class c on c.oid = i.inhrelid, fencegate.own_triggers(i.inhparent) t
+     where c.relkind = 'r' and not c.relispartition and c.relpersistence <> 't'
+       and t.tgargs = (select fencegate.trigger_arguments(null, null, 'optional'))
+       and not exists (select from fencegate.own_triggers(c.oid));
+end;
+$file$;
+
 -- sql/protections/partition_tree.sql
 execute $file$
 -- Like pg_partition_tree, which locks every partition. This function takes no lock, so that a check of the
@@ -5182,6 +5496,22 @@ begin
          where target in (select a.relid from pg_partition_ancestors(tree.id) a);
 end;
 $$;
+$file$;
+
+-- sql/protections/protect_flags.sql
+execute $file$
+-- Returns the flags of `fencegate protect` that restore a row of fencegate.protected_table.
+create or replace function fencegate.protect_flags(
+    fence text, fence_column name, mode text, operations text[]
+) returns text[]
+    language sql immutable
+    return case when mode = 'optional' then array['--mode', 'optional']
+                when fence_column is null then array['--fence', fence]
+                when fence is not null then array['--fence-prefix', rtrim(fence, '/')] end
+        || case when fence_column is not null then array['--fence-column', fence_column::text] end
+        || case mode when 'report' then array['--mode', 'report'] end
+        || case when cardinality(operations) < 3
+                then array['--operations', array_to_string(operations, ',')] end;
 $file$;
 
 -- sql/protections/protect_signatures.sql
@@ -5227,6 +5557,43 @@ end;
 $$;
 $file$;
 
+-- sql/protections/require_tables_in.sql
+execute $file$
+-- Fails unless this session's role owns a table in the schema, or may create one there. Only such a role
+-- decides which tables of the schema are protected. The role is found as in fencegate.remember_protection.
+create or replace function fencegate.require_tables_in(schema name) returns void
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+begin
+    if not exists (
+        select from pg_namespace n,
+               unnest(array[session_user,
+                            coalesce(nullif(current_setting('role'), 'none'), session_user)]) role
+         where n.nspname = schema
+           and (has_schema_privilege(role, n.oid, 'create') or exists (
+                    select from pg_class c
+                     where c.relnamespace = n.oid and pg_has_role(role, c.relowner, 'usage'))))
+    then
+        raise exception 'this role neither owns a table in the schema %, nor may create one',
+            quote_ident(schema)
+            using errcode = 'insufficient_privilege', hint = 'Connect as the owner of its tables.';
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/protections/remember_exemption.sql
+execute $file$
+-- Keeps `fencegate protect --all-tables` and `fencegate run` from protecting the table with this name, which
+-- need not exist yet. It removes no protection. fencegate.protect ends the exemption.
+create or replace function fencegate.remember_exemption(schema name, table_name name) returns void
+    language sql volatile security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    select fencegate.require_tables_in(schema);
+    insert into fencegate.exempt_table values (schema, table_name) on conflict do nothing;
+end;
+$file$;
+
 -- sql/protections/remember_protection.sql
 execute $file$
 -- Stores the arguments of fencegate.protect, or deletes them where `mode` is null. Table owners call it through protect and unprotect, and
@@ -5262,6 +5629,7 @@ begin
                 where (n.nspname, c.relname) = (p.schema_name, p.table_name)
                   and (c.relkind in ('r', 'p') or c.relkind = 'v' and remember_protection.mode is not null));
     if mode is not null then
+        delete from fencegate.exempt_table e where (e.schema_name, e.table_name) = (schema, relation.relname);
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
         values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
                 mode, operations);
@@ -5274,6 +5642,17 @@ begin
     end if;
 end;
 $$;
+$file$;
+
+-- sql/protections/remember_schema.sql
+execute $file$
+-- Stores a schema of `fencegate protect --all-tables`, so that `fencegate run` protects its later tables, too.
+create or replace function fencegate.remember_schema(schema name) returns void
+    language sql volatile security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    select fencegate.require_tables_in(schema);
+    insert into fencegate.optional_schema values (schema) on conflict do nothing;
+end;
 $file$;
 
 -- sql/protections/stored_fence.sql
@@ -5289,7 +5668,8 @@ $file$;
 -- sql/protections/tables_in_schema.sql
 execute $file$
 -- Returns the tables that `fencegate protect --all-tables` considers. A partitioned table stands for its
--- partitions, even if it is in another schema. The tables of extensions are left out.
+-- partitions, even if it is in another schema. The tables of extensions are left out. New tables that inherit
+-- from these are included, whatever their schema.
 create or replace function fencegate.tables_in_schema(schema regnamespace) returns setof regclass
     language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
 as $$
@@ -5298,9 +5678,80 @@ begin
         select distinct coalesce(pg_partition_root(c.oid), c.oid::regclass) from pg_class c
          where c.relnamespace = schema and c.relkind in ('r', 'p')
            and not exists (select from pg_depend d
-                            where (d.classid, d.objid, d.deptype) = (c.tableoid, c.oid, 'e'));
+                            where (d.classid, d.objid, d.deptype) = (c.tableoid, c.oid, 'e'))
+        union
+        select child from fencegate.new_children() child, fencegate.ancestors(child) a, pg_class c
+         where c.oid = a and c.relnamespace = schema;
 end;
 $$;
+$file$;
+
+-- sql/protections/unfenced_tables.sql
+execute $file$
+-- Lists the tables that would accept stale writes from a command of `fencegate run` under this fence:
+--
+-- * new tables in a schema of `protect --all-tables`, and new children of tables in optional mode
+-- * tables that have lost optional mode
+-- * tables that have lost the mode enforce, if they belong to this fence, or are in such a schema
+--
+-- `run` passes those with `is_optional` to fencegate.make_optional. It does not restore another mode, because
+-- that could stop other writers. It starts no command while a table with `is_required` is left. That is false
+-- if the role `writer` may not write the table, or if the triggers only lack a part: they are outdated, or
+-- would not see the truncate of a new partition.
+--
+-- `flags` are for the `fencegate protect` that fixes the table, and `schema_fence` is the fence that it
+-- needs.
+create or replace function fencegate.unfenced_tables(fence text, writer name)
+    returns table (relation oid, name text, problem text, is_optional boolean, is_required boolean,
+                   flags text[], schema_fence text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    with lost as materialized (
+        select c.oid as id, l.problem, l.remedy ^@ 'call ' as is_outdated, n.nspname, p.fence, p.fence_column,
+               p.mode, p.operations
+          from fencegate.lost_protections() l
+         cross join parse_ident(l.protected_table) parts
+          join pg_namespace n on n.nspname = parts[1]
+          join pg_class c on c.relnamespace = n.oid and c.relname = parts[2]
+         cross join lateral (
+              select s.fence, s.fence_column, s.mode, s.operations from fencegate.protections() s
+               where (s.schema_name, s.table_name) = (n.nspname, c.relname)
+              union all
+              -- A detached partition.
+              select d.fence, d.fence_column, d.mode, d.operations from fencegate.present_protections() d
+               where d.relation = c.oid
+              limit 1) p
+    ), new (id) as (
+        select t::oid from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name,
+               fencegate.tables_in_schema(n.oid) t
+         where not exists (select from fencegate.own_triggers(t))
+        union
+        select child::oid from fencegate.new_children() child
+    ), gap (id, problem, is_partial, fence, fence_column, mode, operations) as (
+        select l.id, l.problem, l.is_outdated, l.fence, l.fence_column, l.mode, l.operations from lost l
+         where l.mode = 'optional'
+            or l.mode = 'enforce' and not l.is_outdated
+               and (l.nspname in (select s.name from fencegate.optional_schema s)
+                    or case when l.fence_column is null then l.fence = unfenced_tables.fence collate "C"
+                            else unfenced_tables.fence collate "C" ^@ rtrim(l.fence, '/') end)
+        union all
+        select new.id, 'it has no protection yet', false, null, null, 'optional', null from new
+         where new.id not in (select l.id from lost l) and not fencegate.is_exempt(new.id)
+        union all
+        select p.relation, 'it has a new partition', true, null, null, p.mode, null
+          from fencegate.present_protections() p join pg_class c on c.oid = p.relation
+         where p.mode = 'optional' and c.relkind = 'p' and p.relation not in (select l.id from lost l)
+           and exists (select from fencegate.partition_tree(p.relation) part
+                        where not exists (select from fencegate.own_triggers(part.relid))))
+    select g.id, format('%I.%I', n.nspname, c.relname), g.problem, g.mode = 'optional' and c.relkind <> 'v',
+           not g.is_partial and fencegate.may_write(r.oid, g.id) is not false,
+           fencegate.protect_flags(g.fence, g.fence_column, g.mode, g.operations), s.fence
+      from gap g join pg_class c on c.oid = g.id join pg_namespace n on n.oid = c.relnamespace
+      left join fencegate.protected_schema s on s.name = n.nspname
+      left join pg_roles r on r.rolname = writer
+     -- Children come first, so that the transaction of their parent need not wait for them.
+     order by c.relkind = 'r' and c.relhassubclass, n.nspname, c.relname;
+end;
 $file$;
 
 -- sql/records/new_version.sql
@@ -5776,6 +6227,15 @@ begin
     end if;
     return next '';
 
+    cells := array(select j.name from fencegate.jobs_without_token() j
+                    where j.name = fence collate "C" or fence is null order by j.name limit max_fences);
+    if cardinality(cells) > 0 then
+        return next 'JOBS WHOSE TOKEN HAS NEVER ARRIVED';
+        return query select unnest(cells);
+        return next '(tables in optional mode may accept their stale writes: see docs/unchanged-job.md)';
+        return next '';
+    end if;
+
     if not has_table_privilege('fencegate.protected_table', 'select') then
         return query values ('PROTECTED TABLES'), ('not shown: only operators may see them'), ('');
     else
@@ -6041,6 +6501,15 @@ begin
             perform fencegate.check_write(changed.fence, null, false);
         end loop;
     else
+        -- Postgres does not tell from which schema `alter ... set schema` has moved an object, so that may
+        -- have been a protected one. The command has just written the object's dependency on its new schema.
+        if tg_tag ^@ 'ALTER ' and exists (
+            select from pg_event_trigger_ddl_commands() c
+              join pg_depend d on (d.classid, d.objid) = (c.classid, c.objid)
+             where d.refclassid = 'pg_namespace'::regclass and age(d.xmin) <= 0)
+        then
+            perform fencegate.check_tokens(null);
+        end if;
         -- A new schema has the protection of the last one with its name, and so has a restored one.
         update fencegate.protected_schema p set schema = n.oid
           from pg_namespace n where n.nspname = p.name and n.oid is distinct from p.schema;
@@ -6363,13 +6832,38 @@ end;
 $$;
 $file$;
 
+-- sql/tables/check_login_hash.sql
+execute $file$
+-- Decides about a write whose fencegate.login_hash was not admitted, as fencegate.check_write does for a
+-- token.
+create or replace function fencegate.check_login_hash(fence text, hash bytea, relation oid) returns void
+    language plpgsql volatile
+as $$
+declare
+    number text;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if fencegate.is_lifted(relation)
+       or fencegate.wait_for_renewal(fence, hash) and fencegate.admits(fence, hash) then
+        return;
+    end if;
+    select t.number into number from fencegate.current_token t
+     where t.holder = hash and t.name = fence collate "POSIX";
+    is_done := fencegate.refuse(case when found then 'not-renewed' else 'unknown' end, fence,
+                                coalesce(number, ''), null, relation::regclass::text) is null;
+end;
+$$;
+$file$;
+
 -- sql/tables/check_tokens.sql
 execute $file$
 -- Checks a write to a table in optional mode: each token of this transaction must be the current token of its
--- fence, whichever fence that is. The triggers do not call it if the setting fencegate.token is empty.
+-- fence, whichever fence that is. The tokens are those of the setting fencegate.token, and the one of
+-- fencegate.login_hash. The triggers do not call this function if there is none.
 --
 -- The word `required` in that setting is no token. As a role's default, it makes a missing token an error:
--- PGOPTIONS replaces the default, and fencegate.enter adds to it.
+-- PGOPTIONS replaces the default, and fencegate.enter adds to it. Without a relation, it has no effect.
 --
 -- An admitted token stays current until the transaction ends, so each is checked only once. A rollback to a
 -- savepoint gives up the token's lock, and resets fencegate.checked_tokens, too. A session can forge that
@@ -6378,9 +6872,11 @@ create or replace function fencegate.check_tokens(relation oid) returns void
     language plpgsql volatile
 as $$
 declare
-    tokens text := current_setting('fencegate.token', true);
-    checked text := current_setting('fencegate.checked_tokens', true);
+    -- The space tells a checked transaction that has only the login's hash from an unchecked one.
+    tokens text := coalesce(current_setting('fencegate.token', true), '') || ' ';
+    checked text := nullif(current_setting('fencegate.checked_tokens', true), '');
     unchecked text := tokens;
+    login_hash bytea;
     token text;
     hash bytea;
     fence text;
@@ -6391,24 +6887,37 @@ declare
 begin
     if tokens = checked then
         return;
-    elsif tokens = 'required' then
-        if not fencegate.is_lifted(relation) then
-            is_done := fencegate.refuse('required', null, null, null, relation::regclass::text) is null;
-        end if;
-        return;
     -- New tokens come first: see fencegate.add_token.
     elsif right(tokens, length(checked) + 1) = ' ' || checked then
         unchecked := left(tokens, -length(checked) - 1);
+    elsif current_setting('application_name') ^@ 'fencegate:' then
+        login_hash := fencegate.login_hash();
+    end if;
+    if tokens = 'required ' and login_hash is null then
+        if relation is not null and not fencegate.is_lifted(relation) then
+            is_done := fencegate.refuse('required', null, null, null, relation::regclass::text) is null;
+        end if;
+        return;
     end if;
 
+    -- The list ends with an empty word. That stands for the login's hash, unless a token has had this hash.
     foreach token in array string_to_array(unchecked, ' ') loop
-        continue when token in ('', 'required');
-        hash := fencegate.token_hash(token);
+        continue when token = 'required' or token = '' and login_hash is null;
+        hash := case token when '' then login_hash else fencegate.token_hash(token) end;
+        login_hash := nullif(login_hash, hash);
+        if current_setting('fencegate.arrival', true) = 'pending'
+           or token = '' and current_setting('fencegate.arrival', true) is distinct from 'recorded' then
+            is_done := fencegate.record_arrival() is null;
+        end if;
         fence := fencegate.fence_of_token(hash);
         if fence is not null then
             continue when fencegate.admits(fence, hash);
             -- The fence has just changed hands, or its lease awaits a renewal.
-            is_done := fencegate.check_write(fence, relation, false) is null;
+            if token = '' then
+                is_done := fencegate.check_login_hash(fence, hash, relation) is null;
+            else
+                is_done := fencegate.check_write(fence, relation, false) is null;
+            end if;
         elsif not fencegate.is_lifted(relation) then
             is_done := fencegate.refuse('unknown', null, token, null, relation::regclass::text) is null;
         end if;
@@ -6438,8 +6947,11 @@ declare
     is_done boolean;
 begin
     -- Nearly all writes have one token, and it is current.
-    if not is_report and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
+    if not is_report and current_setting('fencegate.arrival', true) is distinct from 'pending'
+       and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
         return;
+    elsif current_setting('fencegate.arrival', true) = 'pending' then
+        is_done := fencegate.record_arrival() is null;
     end if;
     if fencegate.is_fence_name(fence) then
         presented := fencegate.token_for(fence, tokens);
@@ -6521,8 +7033,8 @@ create or replace function fencegate.has_unchecked_token() returns boolean
     language plpgsql volatile
 as $$
 begin
-    return (pg_catalog.current_setting('fencegate.token') operator(pg_catalog.=)
-            pg_catalog.current_setting('fencegate.checked_tokens', true)) is not true;
+    return ((coalesce(pg_catalog.current_setting('fencegate.token', true), '') operator(pg_catalog.||) ' ')
+            operator(pg_catalog.=) pg_catalog.current_setting('fencegate.checked_tokens', true)) is not true;
 end;
 $$;
 $file$;
@@ -7018,6 +7530,11 @@ begin
             cause := format('token %s is stale, or from another database', number);
             advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
                       'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
+        -- The session has only a fencegate.login_hash.
+        elsif tokens = '' then
+            cause := 'the token of `fencegate run` is stale, or from another database';
+            advice := 'Start the job again. If you hold no lock, this process may have inherited the '
+                      'token in PGAPPNAME: see docs/unchanged-job.md.';
         else
             cause := 'the setting fencegate.token is not a valid token';
             advice := 'Pass the token exactly as it was granted.';
@@ -7559,6 +8076,16 @@ end;
 $$;
 $file$;
 
+-- sql/arrivals/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.watch_job(text, text),
+    fencegate.jobs_without_token(),
+    fencegate.has_sessions(text)
+to public;
+$file$;
+
 -- sql/fences/grants.sql
 execute $file$
 -- The functions of this folder that programs may call.
@@ -7666,6 +8193,15 @@ grant execute on function
     fencegate.unprotect(regclass),
     fencegate.lift_protection(regclass, text),
     fencegate.remember_protection(regclass, text, name, text, text[]),
+    fencegate.remember_schema(name),
+    fencegate.remember_exemption(name, name),
+    fencegate.make_optional(regclass),
+    fencegate.unfenced_tables(text, name),
+    fencegate.is_exempt(regclass),
+    fencegate.ancestors(regclass),
+    fencegate.new_children(),
+    fencegate.may_write(oid, oid),
+    fencegate.protect_flags(text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.lost_protections(),
     fencegate.protections(),
@@ -7685,7 +8221,7 @@ grant execute on function
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;
 grant insert on fencegate.lift_request to public;
-grant select on fencegate.lifted_protection to public;
+grant select on fencegate.lifted_protection, fencegate.optional_schema, fencegate.exempt_table to public;
 $file$;
 
 -- sql/reports/grants.sql

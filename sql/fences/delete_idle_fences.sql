@@ -47,6 +47,7 @@ begin
             perform fencegate.record_lease(seen, 'expired');
         end if;
         delete from fencegate.current_token t where t.name = seen.name;
+        delete from fencegate.token_arrival a where a.fence = seen.name;
         delete from fencegate.latest_run l
          where l.fence = seen.name and not exists (select from fencegate.schedule s where s.fence = l.fence);
         highest := greatest(highest, seen.number);

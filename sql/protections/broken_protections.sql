@@ -67,7 +67,8 @@ begin atomic
                      select from fencegate.own_triggers(c.oid) t
                       where t.tgname = w.name and t.tgargs = expected.arguments
                         and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence is not null
+                                                                       and p.fence_column is null)::int)))
             or c.oid in (
                 select part.id from pg_trigger t
                  cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) part (id)

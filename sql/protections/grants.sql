@@ -6,6 +6,15 @@ grant execute on function
     fencegate.unprotect(regclass),
     fencegate.lift_protection(regclass, text),
     fencegate.remember_protection(regclass, text, name, text, text[]),
+    fencegate.remember_schema(name),
+    fencegate.remember_exemption(name, name),
+    fencegate.make_optional(regclass),
+    fencegate.unfenced_tables(text, name),
+    fencegate.is_exempt(regclass),
+    fencegate.ancestors(regclass),
+    fencegate.new_children(),
+    fencegate.may_write(oid, oid),
+    fencegate.protect_flags(text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.lost_protections(),
     fencegate.protections(),
@@ -25,4 +34,4 @@ grant execute on function
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;
 grant insert on fencegate.lift_request to public;
-grant select on fencegate.lifted_protection to public;
+grant select on fencegate.lifted_protection, fencegate.optional_schema, fencegate.exempt_table to public;

@@ -6,6 +6,7 @@ begin atomic
     select p.* from fencegate.present_protections() p
      where not exists (select from fencegate.own_triggers(p.relation) t
                         where t.tgname like 'fencegate\_row\_%')
+           and p.mode <> 'optional'
            -- `drop column ... cascade` of the fence column drops the row triggers, too.
            and (p.fence_column is null or fencegate.is_fence_column(p.relation, p.fence_column))
         -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers is slow, so it
@@ -18,5 +19,13 @@ begin atomic
                                         where o.tgname like 'fencegate\_move%'))
            then exists (
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
-                where w.name = 'fencegate_move') end;
+                where w.name = 'fencegate_move') end
+    union all
+    -- In optional mode, triggers that fire for statements do not see a fencegate.login_hash.
+    select p.relation, p.fence, p.fence_column, p.mode, statement.operations
+      from fencegate.present_protections() p, fencegate.own_triggers(p.relation) t,
+           lateral (select array(
+               select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
+                where t.tgtype & e.bit > 0)) statement (operations)
+     where p.mode = 'optional' and t.tgname = 'fencegate_statement' and statement.operations <> '{}';
 end;

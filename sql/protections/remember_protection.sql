@@ -31,6 +31,7 @@ begin
                 where (n.nspname, c.relname) = (p.schema_name, p.table_name)
                   and (c.relkind in ('r', 'p') or c.relkind = 'v' and remember_protection.mode is not null));
     if mode is not null then
+        delete from fencegate.exempt_table e where (e.schema_name, e.table_name) = (schema, relation.relname);
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
         values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
                 mode, operations);

@@ -16,6 +16,15 @@ begin
             perform fencegate.check_write(changed.fence, null, false);
         end loop;
     else
+        -- Postgres does not tell from which schema `alter ... set schema` has moved an object, so that may
+        -- have been a protected one. The command has just written the object's dependency on its new schema.
+        if tg_tag ^@ 'ALTER ' and exists (
+            select from pg_event_trigger_ddl_commands() c
+              join pg_depend d on (d.classid, d.objid) = (c.classid, c.objid)
+             where d.refclassid = 'pg_namespace'::regclass and age(d.xmin) <= 0)
+        then
+            perform fencegate.check_tokens(null);
+        end if;
         -- A new schema has the protection of the last one with its name, and so has a restored one.
         update fencegate.protected_schema p set schema = n.oid
           from pg_namespace n where n.nspname = p.name and n.oid is distinct from p.schema;

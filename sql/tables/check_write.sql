@@ -13,8 +13,11 @@ declare
     is_done boolean;
 begin
     -- Nearly all writes have one token, and it is current.
-    if not is_report and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
+    if not is_report and current_setting('fencegate.arrival', true) is distinct from 'pending'
+       and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
         return;
+    elsif current_setting('fencegate.arrival', true) = 'pending' then
+        is_done := fencegate.record_arrival() is null;
     end if;
     if fencegate.is_fence_name(fence) then
         presented := fencegate.token_for(fence, tokens);

@@ -4,7 +4,7 @@ create or replace function fencegate.has_unchecked_token() returns boolean
     language plpgsql volatile
 as $$
 begin
-    return (pg_catalog.current_setting('fencegate.token') operator(pg_catalog.=)
-            pg_catalog.current_setting('fencegate.checked_tokens', true)) is not true;
+    return ((coalesce(pg_catalog.current_setting('fencegate.token', true), '') operator(pg_catalog.||) ' ')
+            operator(pg_catalog.=) pg_catalog.current_setting('fencegate.checked_tokens', true)) is not true;
 end;
 $$;

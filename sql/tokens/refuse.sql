@@ -41,6 +41,11 @@ begin
             cause := format('token %s is stale, or from another database', number);
             advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
                       'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
+        -- The session has only a fencegate.login_hash.
+        elsif tokens = '' then
+            cause := 'the token of `fencegate run` is stale, or from another database';
+            advice := 'Start the job again. If you hold no lock, this process may have inherited the '
+                      'token in PGAPPNAME: see docs/unchanged-job.md.';
         else
             cause := 'the setting fencegate.token is not a valid token';
             advice := 'Pass the token exactly as it was granted.';

@@ -2,19 +2,10 @@
 //!
 //! The other files of this folder try the ways to write in this mode, too.
 
-use super::protected_tables::with;
+use super::{login_hashes::open, protected_tables::with};
 use crate::support::{Backend, Session, session::ISOLATION_LEVELS};
 
 const INSERT: &str = "insert into t values (1)";
-
-/// Returns a database with the table `t` in optional mode, and a session without a token.
-async fn open() -> (Backend, Session) {
-    let backend = Backend::postgres().await;
-    let mut session = backend.session().await;
-    let create = "create table t (n int); select fencegate.protect('t', mode => 'optional')";
-    session.must(create).await;
-    (backend, session)
-}
 
 /// Opens a session with these tokens, as under `fencegate run`.
 async fn job(backend: &Backend, tokens: &str) -> Session {
@@ -197,4 +188,38 @@ async fn lost_protection_has_a_remedy_that_keeps_the_mode() {
         let written = job(&backend, "test").await.run(INSERT).await;
         assert_eq!(written, Err("ZF001".into()), "{change}");
     }
+}
+
+#[tokio::test]
+async fn stale_token_moves_nothing_out_of_a_protected_schema() {
+    let (backend, mut holder) = open().await;
+    let schemas = "create schema archive; create table archive.note (); create type mood as enum ();
+                   create procedure move() language plpgsql
+                       as $$ begin alter table t set schema archive; end $$;
+                   select fencegate.protect_schema('public', 'f')";
+    holder.must(schemas).await;
+    let stale = holder.take("f").await.expose();
+    let current = holder.take("f").await.expose();
+    for change in [
+        "alter table t set schema archive",
+        "alter type mood set schema archive",
+        "call move()",
+    ] {
+        for (tokens, expected) in [
+            (stale.as_str(), Err("ZF001".into())),
+            (&current, Ok(0)),
+            ("required", Ok(0)),
+        ] {
+            let mut job = job(&backend, tokens).await;
+            assert_eq!(
+                job.run(&format!("begin; {change}; rollback")).await,
+                expected,
+                "{change}"
+            );
+        }
+    }
+    job(&backend, &stale)
+        .await
+        .must("alter table archive.note add column text text")
+        .await;
 }

@@ -114,10 +114,8 @@ async fn one_fence_protects_a_table() {
         for mut table in twins(&tables).await {
             for write in [
                 "insert into t values (3, 3)",
-                "insert into t values (1, 3) on conflict do nothing",
                 "insert into t values (1, 3) on conflict (id) do update set n = 3",
                 "update t set n = 3",
-                "update t set n = 3 where false",
                 "delete from t",
                 "truncate t",
                 "with w as (delete from t returning 1) select * from w",
@@ -125,6 +123,17 @@ async fn one_fence_protects_a_table() {
                 "do $$ begin update t set n = 4; end $$",
             ] {
                 table.needs_f(write).await;
+            }
+            for unchanged in [
+                "insert into t values (1, 3) on conflict do nothing",
+                "update t set n = 3 where false",
+            ] {
+                // Optional mode checks only rows.
+                if by == OPTIONAL {
+                    table.session.must(unchanged).await;
+                } else {
+                    table.needs_f(unchanged).await;
+                }
             }
             // PostgreSQL 14 has no merge.
             if table

@@ -1,0 +1,20 @@
+-- Decides about a write whose fencegate.login_hash was not admitted, as fencegate.check_write does for a
+-- token.
+create or replace function fencegate.check_login_hash(fence text, hash bytea, relation oid) returns void
+    language plpgsql volatile
+as $$
+declare
+    number text;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if fencegate.is_lifted(relation)
+       or fencegate.wait_for_renewal(fence, hash) and fencegate.admits(fence, hash) then
+        return;
+    end if;
+    select t.number into number from fencegate.current_token t
+     where t.holder = hash and t.name = fence collate "POSIX";
+    is_done := fencegate.refuse(case when found then 'not-renewed' else 'unknown' end, fence,
+                                coalesce(number, ''), null, relation::regclass::text) is null;
+end;
+$$;
