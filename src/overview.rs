@@ -47,6 +47,10 @@ pub struct Overview {
     /// How many of them are in each state. Absent without jobs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs_by_state: BTreeMap<String, u64>,
+    /// The fences whose commands under `fencegate run` have never written to a protected table with their
+    /// token. Tables in optional mode may accept their stale writes. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs_without_token: Vec<String>,
     /// The held fences, and then the reserved ones. Those with waiters come first, then the longest held.
     #[serde(default)]
     pub fences: Vec<FenceInfo>,
@@ -106,10 +110,12 @@ impl Overview {
         let lists = async {
             let jobs = locks.fences().jobs(filter, limit).await?;
             let troubles = locks.fences().troubled(filter, limit).await?;
-            Ok::<_, Error>((jobs, troubles, read_holders(locks, filter, limit).await?))
+            let without_token = locks.fences().jobs_without_token(filter, limit).await?;
+            let holders = read_holders(locks, filter, limit).await?;
+            Ok::<_, Error>((jobs, troubles, without_token, holders))
         };
         let (servers, lists) = futures::future::join(servers, lists).await;
-        let (jobs, troubles, holders) = lists?;
+        let (jobs, troubles, without_token, holders) = lists?;
         Ok(Self {
             servers,
             lost_protections: Vec::new(),
@@ -119,6 +125,7 @@ impl Overview {
                 .map(|jobs| jobs.by_state.clone())
                 .unwrap_or_default(),
             jobs: jobs.map(|jobs| jobs.first.into_iter().map(JobInfo::from).collect()),
+            jobs_without_token: without_token.iter().map(ToString::to_string).collect(),
             held_count: holders.total,
             fences: holders.first.into_iter().map(FenceInfo::from).collect(),
             troubles: troubles.into_iter().map(TroubleInfo::from).collect(),

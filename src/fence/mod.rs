@@ -258,11 +258,6 @@ pub trait Fences: Jobs + FenceAdmin {
         false
     }
 
-    /// Returns whether the connections so far have led to a connection pooler.
-    fn is_behind_pooler(&self) -> bool {
-        false
-    }
-
     /// Returns whether the database keeps a queue of waiters, for fences and for their slots.
     fn has_queue(&self) -> bool {
         false
@@ -490,9 +485,11 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns whether a table is protected in optional mode. Every client may ask.
-    async fn has_optional_tables(&self) -> Result<bool, Error> {
-        Ok(false)
+    /// Returns the fences whose commands under `fencegate run` have never written with their token, although
+    /// the database has tables in optional mode.
+    async fn jobs_without_token(&self, filter: &NameFilter, limit: u32) -> Result<Vec<FenceName>, Error> {
+        let _ = (filter, limit);
+        Ok(Vec::new())
     }
 
     /// Returns the tables that have lost their protection, or `None` if the schema is too old to tell. Takes

@@ -65,12 +65,10 @@ impl OuterLeases {
         leases.collect::<Vec<_>>().join("/")
     }
 
-    /// Adds all tokens to the value of PGOPTIONS, so that an unchanged program can write to protected tables.
-    pub fn add_to_pgoptions(&self, present: &str) -> String {
+    /// Formats all tokens as the value of the setting `fencegate.token`.
+    pub fn expose_tokens(&self) -> String {
         let tokens: Vec<_> = self.0.iter().map(|(_, token)| token.expose()).collect();
-        format!("{present} -c fencegate.token={}", tokens.join("\\ "))
-            .trim_start()
-            .to_owned()
+        tokens.join(" ")
     }
 }
 
@@ -95,16 +93,5 @@ mod tests {
         for malformed in ["", "/", "a", "a/1-1", "a/1-x/b", "//"] {
             assert!(OuterLeases::parse(malformed).0.is_empty(), "{malformed}");
         }
-    }
-
-    #[test]
-    fn tokens_are_appended_to_pgoptions() {
-        let mut leases = OuterLeases::default();
-        leases.add(&"a".parse().unwrap(), &token(1));
-        let one = format!("-c fencegate.token={}", token(1).expose());
-        assert_eq!(leases.add_to_pgoptions(""), one);
-        leases.add(&"b".parse().unwrap(), &token(2));
-        let both = format!("-c geqo=off {one}\\ {}", token(2).expose());
-        assert_eq!(leases.add_to_pgoptions("-c geqo=off"), both);
     }
 }

@@ -22,7 +22,7 @@ pub struct Shell {
 
 impl Shell {
     pub fn start() -> Self {
-        Self::start_in(Terminal::new())
+        Self::start_in(Terminal::with_sqlite())
     }
 
     pub fn start_in(terminal: Terminal) -> Self {

@@ -42,6 +42,16 @@ impl Terminal {
         }
     }
 
+    /// Opens a terminal whose `DATABASE_URL` names an SQLite file.
+    pub fn with_sqlite() -> Self {
+        let mut terminal = Self::new();
+        terminal.set(
+            "DATABASE_URL",
+            &format!("sqlite:{}", terminal.file("locks.db").display()),
+        );
+        terminal
+    }
+
     /// Opens a terminal whose commands can start servers as another user, if the tests run as root.
     pub fn with_capabilities() -> Self {
         let mut terminal = Self::new();

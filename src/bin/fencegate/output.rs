@@ -12,7 +12,7 @@ pub use fencegate::internal::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE
 use fencegate::{client::HolderInfo, internal::text::for_terminal};
 use serde::Serialize;
 
-use crate::args::values::format_duration;
+use crate::{args::values::format_duration, error_output::ErrorOutput};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
@@ -83,7 +83,18 @@ pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
 
 /// Prints a line on standard error. An error, such as a closed terminal, does not matter.
 pub fn note(text: &str) {
-    let _ = writeln!(io::stderr(), "fencegate: {}", for_terminal(text));
+    let _ = ErrorOutput.write_all(format!("fencegate: {}\n", for_terminal(text)).as_bytes());
+}
+
+/// Joins the first ten names, and counts the others.
+pub fn abbreviate(names: &[String]) -> String {
+    const MAX_NAMES: usize = 10;
+    match names.split_at_checked(MAX_NAMES) {
+        Some((first, others)) if !others.is_empty() => {
+            format!("{} and {} more", first.join(", "), others.len())
+        }
+        _ => names.join(", "),
+    }
 }
 
 /// Formats rows under their headings; without rows the text is empty.

@@ -35,13 +35,13 @@ pub(crate) use self::{
         replication_warning::replicated,
         time_types::{Timestamp, whole_microseconds},
     },
-    statements::{begin_statement, begin_with, column, one, optional, rows, run_alone},
+    statements::{begin_statement, begin_with, column, one, optional},
     timeouts::{POOL_MAX_IDLE_WITHOUT_PING, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
 };
 pub(super) use self::{pooler::MIXED_UP_STATEMENTS, sqlx_gaps::encryption_fallback::with_remedy};
 pub use self::{
     primary_pool::{PoolSize, PrimaryPool, connect},
-    statements::{acquire, begin, begin_without_standby_check, connection_limit},
+    statements::{acquire, begin, begin_without_standby_check, connection_limit, rows, run_alone},
 };
 
 /// A statement with its arguments.

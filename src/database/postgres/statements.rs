@@ -166,7 +166,7 @@ pub(super) async fn fetch_on(
 }
 
 /// Runs a query, and returns its rows.
-pub(crate) async fn rows<'q>(
+pub async fn rows<'q>(
     pool: &PrimaryPool,
     statement: impl Fn() -> PgQuery<'q>,
 ) -> Result<Vec<PgRow>, DatabaseError> {
@@ -199,7 +199,7 @@ pub(crate) async fn one<'q>(
 ///
 /// # Cancel safety
 /// The statement may or may not be committed.
-pub(crate) async fn run_alone<'q>(
+pub async fn run_alone<'q>(
     pool: &PrimaryPool,
     statement: impl Fn() -> PgQuery<'q>,
 ) -> Result<PgRow, DatabaseError> {

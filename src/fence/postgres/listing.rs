@@ -15,6 +15,7 @@ use crate::{
         Ending, Fence, JobStatus, Listing, NameFilter, ScheduledTime, TroubledFence,
         recent_times::TimeOutcome,
     },
+    name::FenceName,
 };
 
 /// The condition of a [`NameFilter`].
@@ -63,6 +64,17 @@ pub(super) async fn longest_held(
     );
     let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
     read_listing(&rows, read_fence)
+}
+
+pub(super) async fn jobs_without_token(
+    pool: &PrimaryPool,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Vec<FenceName>, Error> {
+    let query =
+        format!("select name from fencegate.jobs_without_token() where {MATCHES} order by name limit $4");
+    let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
+    rows.iter().map(|row| read_name(row, "name")).collect()
 }
 
 pub(super) async fn count_waiters(pool: &PrimaryPool, fences: &[&str]) -> Result<Vec<Option<u64>>, Error> {

@@ -140,10 +140,6 @@ impl Fences for PostgresFences {
         self.pool.is_short_of_connections()
     }
 
-    fn is_behind_pooler(&self) -> bool {
-        self.pool.is_pooled()
-    }
-
     fn acquisition_connections(&self) -> usize {
         self.pool.shares().acquisitions
     }
@@ -575,8 +571,8 @@ impl FenceAdmin for PostgresFences {
         protections::all(&self.pool).await
     }
 
-    async fn has_optional_tables(&self) -> Result<bool, Error> {
-        protections::has_optional(&self.pool).await
+    async fn jobs_without_token(&self, filter: &NameFilter, limit: u32) -> Result<Vec<FenceName>, Error> {
+        listing::jobs_without_token(&self.pool, filter, limit).await
     }
 
     async fn lost_protections(&self) -> Result<Option<Vec<LostProtection>>, Error> {

@@ -39,11 +39,6 @@ pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTab
     rows.iter().map(table).collect()
 }
 
-pub(super) async fn has_optional(pool: &database::PrimaryPool) -> Result<bool, Error> {
-    let query = || sqlx::query("select from fencegate.present_protections() where mode = 'optional' limit 1");
-    Ok(database::optional(pool, query).await?.is_some())
-}
-
 pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Option<Vec<LostProtection>>, Error> {
     // A call that fails on an older schema would put an error into the log of Postgres every minute.
     let function = || sqlx::query("select to_regproc('fencegate.lost_protections') is not null");

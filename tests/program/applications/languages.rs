@@ -97,7 +97,7 @@ async fn prepare(terminal: &Terminal) {
 
 #[test]
 fn every_unchanged_program_is_on_the_page() {
-    let page = include_str!("../../../docs/sql.md");
+    let page = include_str!("../../../docs/unchanged-job.md");
     for (program, ..) in UNCHANGED_PROGRAMS {
         assert!(page.contains(program), "{program}");
     }
@@ -208,4 +208,42 @@ async fn is_refused_after_a_pause(terminal: &Terminal, command: &str, table: &st
             nested.log()
         );
     }
+}
+
+/// The path of the token's folder has a space, an outer `run` has a folder too, and the URL may have options.
+#[tokio::test]
+async fn unchanged_jdbc_job_is_fenced_in_optional_mode() {
+    let (server, mut terminal) = (Postgres::start().await, Terminal::new());
+    let jar = "/usr/share/java/postgresql.jar";
+    installed_programs::require(jar.as_ref(), "libpostgresql-jdbc-java");
+    let source = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/program/applications/languages/Charge.java"
+    );
+    terminal.set_database(&server.url());
+    terminal.run(&format!(
+        "javac -d . {source} && mkdir 'temporary files' &&
+         psql -X $DATABASE_URL -c 'create table charge (n int)' &&
+         fencegate migrate && fencegate protect --all-tables public --mode optional"
+    ));
+    terminal.set("TMPDIR", terminal.file("temporary files").to_str().unwrap());
+    let url = JDBC.replace("ADDRESS", server.url().split_once('@').unwrap().1);
+    for options in ["", "&options=-c%20geqo%3Doff"] {
+        let java = format!("java -cp .:{jar} Charge '{url}{options}'");
+        let output = terminal.run(&format!(
+            "fencegate run outer -- fencegate run billing -- {java} 2>&1"
+        ));
+        assert!(!output.contains("token of billing"), "{output}");
+        let stale = format!("trap '' TERM; fencegate lease release billing --force; {java}");
+        std::fs::write(terminal.file("stale"), stale).unwrap();
+        let error = terminal.fail(
+            76,
+            "fencegate run outer -- fencegate run billing --grace 1h -- sh stale",
+        );
+        assert!(error.contains("is stale"), "{error}");
+    }
+    assert_eq!(
+        Session::open(&server.url()).await.run("table charge").await,
+        Ok(2)
+    );
 }

@@ -24,7 +24,7 @@ async fn each_run_is_kept_with_its_exit_status_also_with_etcd() {
     on_etcd.set_database(&backend.url);
     on_etcd.set("FENCEGATE_LOCKS", &etcd_url(&etcd));
     let terminals = [
-        Terminal::new(),
+        Terminal::with_sqlite(),
         Terminal::with_gateway(&[]).await,
         on_postgres,
         on_etcd,
@@ -61,7 +61,11 @@ async fn each_run_is_kept_with_its_exit_status_also_with_etcd() {
 async fn history_of_a_name_covers_its_slots() {
     let (backend, mut on_postgres) = (Backend::postgres().await, Terminal::new());
     on_postgres.set_database(&backend.url);
-    for terminal in [Terminal::new(), Terminal::with_gateway(&[]).await, on_postgres] {
+    for terminal in [
+        Terminal::with_sqlite(),
+        Terminal::with_gateway(&[]).await,
+        on_postgres,
+    ] {
         for other in ["export.slot-x", "export.slot-1.slot-1", "exports"] {
             terminal.run(&format!("fencegate run {other} -- true"));
         }
@@ -102,7 +106,7 @@ async fn runs_that_lose_their_lease_are_no_success() {
 
 #[tokio::test]
 async fn max_hold_frees_the_fence_of_a_job_that_ignores_sigterm() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let work = "sh -c 'trap \"\" TERM; touch begun; sleep 600'";
     let hanging = format!("fencegate run nightly --ttl 1s --max-hold 2s --grace 10m -- {work}");
     let mut hanging = terminal.start(&hanging);

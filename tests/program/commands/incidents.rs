@@ -29,7 +29,7 @@ fn assert_contains(text: &str, part: &str) {
 async fn history_keeps_who_forced_a_release_and_why() {
     let backend = Backend::postgres().await;
     for (terminal, operator) in [
-        (Terminal::new(), "ada on "),
+        (Terminal::with_sqlite(), "ada on "),
         (terminal_on(&backend), "ada on "),
         (
             Terminal::with_gateway(&["--allow-force-release"]).await,

@@ -112,7 +112,7 @@ async fn commands_take_a_list_of_gateways() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn lease_whose_token_cannot_be_printed_is_released() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     for format in ["table", "json"] {
         let full_device = std::fs::File::options().write(true).open("/dev/full").unwrap();
         let (reader, closed_pipe) = std::io::pipe().unwrap();
@@ -160,7 +160,7 @@ async fn acquire_waits_until_the_fence_is_free() {
 
 #[test]
 fn idle_fences_are_deleted() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     terminal.run("fencegate lease acquire free > token && fencegate lease release free --token-file token");
     terminal.run("fencegate lease acquire held --ttl 5m");
     assert_eq!(

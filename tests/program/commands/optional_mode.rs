@@ -1,10 +1,10 @@
-//! Optional mode in the commands: `protect`, `status`, `doctor`, `migrate`, `serve` and `run`.
+//! Optional mode in the commands: `protect`, `status`, `doctor`, `migrate` and `serve`.
 
 use fencegate::client::{Client, RowKey, WriteOptions};
 use serde_json::json;
 
 use crate::{
-    support::{Backend, PgBouncer, Postgres, Session, baseline::V0_1_12, postgres},
+    support::{Backend, Postgres, Session, baseline::V0_1_12, postgres},
     terminal::{Terminal, exit_status, json},
 };
 
@@ -13,8 +13,6 @@ const PROTECT_ALL: &str = "fencegate protect --all-tables public --mode optional
 const MODES: &str = "
     select string_agg(table_name || ' ' || mode, ', ' order by table_name collate \"C\")
       from fencegate.protections()";
-
-const WARNING: &str = "tables in optional mode accept its stale writes";
 
 async fn open(tables: &str) -> (Backend, Session, Terminal) {
     // Otherwise the doctor finds the server unsafe.
@@ -116,6 +114,7 @@ async fn all_tables_are_protected_and_no_protection_is_replaced() {
     let summary = json!({
         "schema": "public", "protected": ["public.\"Order Line\"", "public.entry", "public.document"],
         "already_optional": ["public.queue"], "other_protection": ["public.payment"], "failed": [],
+        "left_out": [], "other_schemas": ["other"],
     });
     assert_eq!(json(&terminal.run(&format!("{PROTECT_ALL} --json"))), summary);
 
@@ -129,6 +128,7 @@ async fn all_tables_are_protected_and_no_protection_is_replaced() {
         terminal.run(PROTECT_ALL),
         "public.added is now in optional mode\npublic.entry is now in optional mode\n\
          public.queue is now in optional mode\npublic.payment keeps its other protection\n\
+         these schemas have tables, too, and each needs its own --all-tables: other\n\
          tables in public: 3 newly protected, 3 protected already, 0 failed\n"
     );
     writer.must("rollback").await;
@@ -137,6 +137,9 @@ async fn all_tables_are_protected_and_no_protection_is_replaced() {
         "Order Line optional, added optional, document optional, entry optional, payment enforce, \
          queue optional"
     );
+    session
+        .must("insert into added values (1); insert into queue values (1)")
+        .await;
     for write in ["delete from added", "truncate entry_2", "update queue set id = 1"] {
         assert!(refuses_a_bad_token(&mut session, write).await, "{write}");
     }
@@ -212,7 +215,7 @@ async fn older_schema_must_be_migrated_first() {
     let (server, mut session) = V0_1_12.restore().await;
     let mut terminal = Terminal::new();
     terminal.set_database(&server.url());
-    session.must("create table plain (id int)").await;
+    session.must("create table plain as select 1 as id").await;
     let protect = "fencegate protect plain --mode optional";
     for command in [protect, PROTECT_ALL] {
         let error = terminal.fail(1, command);
@@ -272,7 +275,7 @@ async fn dump_without_data_keeps_the_mode() {
     let mut session = Session::open(&copy).await;
     assert_eq!(session.text(MODES).await, "invoice optional, queue optional");
     assert_eq!(session.run("select fencegate.lost_protections()").await, Ok(0));
-    assert!(refuses_a_bad_token(&mut session, "delete from invoice").await);
+    assert!(refuses_a_bad_token(&mut session, "insert into invoice values (1)").await);
 }
 
 #[tokio::test]
@@ -311,47 +314,110 @@ async fn gateway_serves_the_table_under_the_fence_that_it_is_given() {
 }
 
 #[tokio::test]
-async fn run_warns_once_of_options_in_the_url() {
-    let (backend, _, mut terminal) = open("create table invoice (id int)").await;
-    let with_options = format!("{}?options=-c%20geqo%3Doff", backend.url);
-    let run = "fencegate run f --ttl 10m -- true 2>&1";
-    terminal.set_database(&with_options);
-    assert_eq!(terminal.run(run), "");
-    terminal.run(PROTECT_ALL);
-    // The leader loses its first lease.
-    let lose = "test -e lost || { touch lost; fencegate lease release f --force; exec sleep 600; }";
-    let output = terminal.run(&format!(
-        "fencegate run f --lead --ttl 15s -- sh -c '{lose}' 2>&1"
+async fn tables_that_are_left_out_stay_out_until_they_are_protected() {
+    let (_backend, mut session, terminal) = open(
+        "create table bill (); create table job_log (); create table \"Lock\" (); create table audit ();
+         create table audit_1 () inherits (audit); create table payment ();
+         select fencegate.protect('payment', 'f')",
+    )
+    .await;
+    terminal.run(&format!(
+        "{PROTECT_ALL} --except audit && fencegate unprotect job_log"
     ));
-    assert!(output.contains("starts again"), "{output}");
-    assert_eq!(output.matches(WARNING).count(), 1, "{output}");
-    terminal.set_database(&backend.url);
-    assert_eq!(terminal.run(run), "");
+    let exceptions = "--except Lock --except payment --except Future --except public.later";
+    let output = terminal.run(&format!("{PROTECT_ALL} {exceptions} 2>&1"));
+    for line in ["there is no table public.later yet", "public.job_log is left out"] {
+        assert!(output.contains(line), "{output}");
+    }
+    assert!(
+        terminal
+            .run("fencegate unprotect staging")
+            .contains("there is no table public.staging yet")
+    );
+    let migration =
+        "drop table job_log; create table job_log (); create table \"Future\" (); create table later ();
+                     create table staging (); create table bill_log () inherits (bill)";
+    session.must(migration).await;
+    terminal.run(&format!(
+        "fencegate unprotect bill_log && fencegate protect bill --mode optional && {PROTECT_ALL}"
+    ));
+    terminal.run("fencegate run f --ttl 10m -- true");
+    assert_eq!(session.text(MODES).await, "bill optional, payment enforce");
+    assert!(
+        !terminal
+            .run("fencegate doctor; true")
+            .contains("unprotected ones")
+    );
+
+    terminal.run("fencegate protect audit --mode optional");
+    session
+        .must("drop table audit cascade; create table audit ()")
+        .await;
+    terminal.run(PROTECT_ALL);
+    assert_eq!(
+        session.text(MODES).await,
+        "audit optional, bill optional, payment enforce"
+    );
+    terminal.fail(1, &format!("{PROTECT_ALL} --except missing.table"));
 }
 
 #[tokio::test]
-async fn run_warns_of_a_pooler() {
-    let (backend, _, mut terminal) = open("create table invoice (id int)").await;
-    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 2).await;
-    terminal.set_database(&pooler.url());
-    let run = "fencegate run f --ttl 10m -- true 2>&1";
-    assert_eq!(terminal.run(run), "");
-    terminal.run(PROTECT_ALL);
-    let direct_store = format!("FENCEGATE_STORE={} {run}", backend.url);
-    for run in [run, &direct_store] {
-        let output = terminal.run(run);
-        assert!(output.contains("pooler") && output.contains(WARNING), "{output}");
+async fn only_a_role_with_tables_in_a_schema_decides_about_it() {
+    let (backend, mut session, mut terminal) =
+        open("create schema shop; create role reader login; grant pg_read_all_data to reader").await;
+    terminal.set_database(&backend.url.replace("postgres@", "reader@"));
+    for except in ["", "--except bill"] {
+        let error = terminal.fail(
+            1,
+            &format!("fencegate protect --all-tables shop --mode optional {except}"),
+        );
+        assert!(
+            error.contains("neither owns a table in the schema shop"),
+            "{error}"
+        );
     }
-    let direct = format!("{}?application_name=job", backend.url);
-    for url in [
-        &direct,
-        "postgres://127.0.0.1:1/down",
-        "mysql://127.0.0.1:1/other",
+    let stored = "select from fencegate.optional_schema union all select from fencegate.exempt_table";
+    assert_eq!(session.run(stored).await, Ok(0));
+}
+
+#[tokio::test]
+async fn all_tables_reaches_a_new_child_in_another_schema_and_names_that_schema() {
+    let (_backend, mut session, terminal) = open("create table entry (n int); create schema days").await;
+    terminal.run(PROTECT_ALL);
+    session
+        .must("create table days.monday () inherits (entry); create table days.note ()")
+        .await;
+    let output = terminal.run(PROTECT_ALL);
+    assert!(
+        output.contains("each needs its own --all-tables: days\n"),
+        "{output}"
+    );
+    assert!(refuses_a_bad_token(&mut session, "insert into days.monday values (1)").await);
+    assert!(!refuses_a_bad_token(&mut session, "insert into days.note default values").await);
+}
+
+#[tokio::test]
+async fn each_command_warns_of_takeovers_once() {
+    let server = Postgres::start().await;
+    let roles = "create role app login; create role cron login; grant create on database postgres to app;
+                 grant create on schema public to app; set role app; create table a (); create table b ()";
+    Session::open(&server.url()).await.must(roles).await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&server.url().replace("postgres@", "app@"));
+    terminal.run("fencegate migrate && psql -X $DATABASE_URL -c 'grant usage on schema fencegate to cron'");
+    let in_sql = "psql -X $DATABASE_URL -c \"select fencegate.protect(t, mode => 'optional')
+                  from unnest('{a,b}'::regclass[]) t\"";
+    for protect in [
+        PROTECT_ALL,
+        PROTECT_ALL,
+        "fencegate protect a --mode optional",
+        in_sql,
     ] {
+        let output = terminal.run(&format!("{protect} 2>&1"));
         assert_eq!(
-            terminal.run(&format!("DATABASE_URL='{url}' {direct_store}")),
-            "",
-            "{url}"
+            output.matches("a job that stalls").count(),
+            1,
+            "{protect}: {output}"
         );
     }
 }
@@ -368,7 +434,7 @@ async fn doctor_names_a_role_of_a_job_that_a_takeover_cannot_disconnect() {
     terminal.run(&format!("fencegate migrate && {PROTECT_ALL}"));
     assert!(terminal.run("fencegate doctor").contains("only one login"));
 
-    session.must("grant update on invoice to cron").await;
+    session.must("grant update (id) on invoice to cron").await;
     let report = terminal.run("fencegate doctor");
     assert!(
         report.contains("logs in as cron") && !report.contains("only one login"),

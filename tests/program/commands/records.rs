@@ -7,7 +7,7 @@ use crate::{
 
 #[tokio::test]
 async fn records_are_written_and_read() {
-    for mut terminal in [Terminal::new(), Terminal::with_gateway(&[]).await] {
+    for mut terminal in [Terminal::with_sqlite(), Terminal::with_gateway(&[]).await] {
         terminal.set("FENCING_TOKEN", &terminal.acquire("a"));
         terminal.fail(66, "fencegate read a report/1");
         let written = terminal.run("fencegate write a report/1 one --if-absent");
@@ -48,7 +48,7 @@ async fn records_are_written_and_read() {
 
 #[test]
 fn token_comes_from_flag_file_input_or_environment_and_is_never_shown() {
-    let mut terminal = Terminal::new();
+    let mut terminal = Terminal::with_sqlite();
     let token = terminal.acquire("a");
     std::fs::write(terminal.file("token"), format!("{token}\n")).unwrap();
     terminal.run("fencegate write a k v --token-file - < token");

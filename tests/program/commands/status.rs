@@ -46,7 +46,7 @@ async fn holders_and_refused_writes_are_shown_by_gateway_and_database() {
 
 #[tokio::test]
 async fn watched_status_shows_changes() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     terminal.acquire("first");
     let mut watch = terminal.start("fencegate status --watch");
     eventually(CONDITION_TIMEOUT, async || watch.log().contains("first")).await;

@@ -6,10 +6,11 @@ use crate::terminal::Terminal;
 fn check_upgrade(terminal: &Terminal) {
     terminal.run("fencegate migrate");
     let run = |time: &str| terminal.run(&format!("fencegate run daily --once-for {time} -- echo ran 2>&1"));
+    let skip = |time: &str| terminal.fail(1, &format!("fencegate run daily --once-for {time} -- true"));
     let check_old_times = || {
         assert_eq!(run("2026-12-26 --quiet"), "");
         for options in ["--quiet", "--backfill"] {
-            let note = run(&format!("2026-12-25 {options}"));
+            let note = skip(&format!("2026-12-25 {options}"));
             assert!(note.contains("is not known") && note.contains("reopen"), "{note}");
         }
     };
@@ -17,7 +18,7 @@ fn check_upgrade(terminal: &Terminal) {
     assert_eq!(run("2026-12-28"), "ran\n");
     check_old_times();
     // Times after the upgrade have records.
-    let note = run("2026-12-27");
+    let note = skip("2026-12-27");
     assert!(note.contains("use backfill"), "{note}");
     assert_eq!(run("2026-12-27 --backfill"), "ran\n");
     for day in ["2026-12-24", "2026-12-26"] {

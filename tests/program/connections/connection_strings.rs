@@ -254,7 +254,7 @@ async fn gateway_starts_without_its_key_and_works_once_that_appears() {
 #[test]
 fn command_of_run_keeps_its_empty_variables() {
     let print = r#"sh -c 'env | grep -e ^PGSSL -e EMPTY'"#;
-    let printed = Terminal::new().run(&format!("PGSSLCERT= fencegate run a -- {print}"));
+    let printed = Terminal::with_sqlite().run(&format!("PGSSLCERT= fencegate run a -- {print}"));
     assert_eq!(printed, "PGSSLCERT=\n");
 }
 

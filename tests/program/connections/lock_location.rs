@@ -15,7 +15,6 @@ async fn first_setting_counts() {
         (&*gateway, "FENCEGATE_GATEWAY"),
         ("sqlite file store.db", "FENCEGATE_STORE"),
         ("sqlite file url.db", "DATABASE_URL"),
-        ("/.local/share/fencegate/fencegate.db", ""),
     ] {
         // In each place, the fence is free.
         let acquired = terminal.run("fencegate lease acquire nightly 2>&1");
@@ -42,13 +41,22 @@ async fn flag_counts_more_than_variables() {
     }
 }
 
+/// As under cron or sudo. The fence may be held in Postgres.
 #[test]
-fn shells_of_one_user_share_their_locks() {
+fn no_lock_is_granted_without_a_database() {
     let terminal = Terminal::new();
-    terminal.run("mkdir here there; cd here; fencegate lease acquire nightly");
-    terminal.fail(75, "cd there; fencegate run nightly --wait 0s -- true");
-    let note = terminal.run("fencegate run other -- true 2>&1");
-    assert!(note.contains("which only processes of this user share"), "{note}");
+    for verb in [
+        "lease acquire nightly",
+        "run nightly -- touch ran",
+        "run nightly --lead -- touch ran",
+    ] {
+        let error = terminal.fail(2, &format!("fencegate {verb}"));
+        assert!(
+            error.contains("set DATABASE_URL") && error.contains("--store sqlite:FILE"),
+            "{error}"
+        );
+    }
+    assert_eq!(terminal.run("ls -A"), "");
 }
 
 #[test]

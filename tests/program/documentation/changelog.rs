@@ -11,6 +11,8 @@ fn each_release_has_at_most_200_words() {
         .collect();
     assert!(releases[0].starts_with(concat!("[", env!("CARGO_PKG_VERSION"), "]")));
     for release in releases {
+        // The steps of an upgrade come last, and have no limit.
+        let (release, _) = release.split_once("\n### Upgrade").unwrap_or((release, ""));
         let words = format!("## {release}").split_whitespace().count();
         assert!(words <= MAX_WORDS, "{words} words in {release}");
     }

@@ -45,9 +45,11 @@ sh cleanup 'sh start-daemon'           | 1h    | none+daemon | none+daemon | non
 sh crowd; timeout 1h sh worker         | 1h    | row         | row         | refused        | row
 sh task-in-session                     | 1h    | row         | ?           | refused        | row
 sh save-at-exit                        | 1h    | row         | ?           | refused        | row
+exec sh pool                           | 1h    | row         | none        | none           | none
+trap 'sh save & exit' TERM; . ./idle   | 1h    | row         | ?           | refused        | none
 ";
 
-const SCRIPTS: [(&str, &str); 14] = [
+const SCRIPTS: [(&str, &str); 15] = [
     ("idle", ": > ready; while :; do sleep 0.2; done"),
     // The pause lets a wrong signal or an early release arrive first.
     (
@@ -73,6 +75,11 @@ const SCRIPTS: [(&str, &str); 14] = [
     (
         "queue",
         "trap ': > stopping' TERM; timeout 1h sh task & while kill -0 $!; do wait; done",
+    ),
+    // Like Celery, it lets a task in its own group finish after SIGTERM.
+    (
+        "pool",
+        "trap ': > stopping' TERM; sh task & while kill -0 $!; do wait; done",
     ),
     (
         "task",

@@ -147,3 +147,19 @@ async fn lost_lease_ends_an_inner_run() {
     let run = format!("fencegate run nightly --ttl 2s --grace 300ms -- {inner}");
     forced_release_ends_all_processes(&run).await;
 }
+
+#[tokio::test]
+async fn scheduled_job_that_exits_with_0_after_ctrl_c_stays_due() {
+    let mut terminal = Terminal::new();
+    terminal.set("FENCEGATE_STORE", "sqlite:jobs.db");
+    let mut shell = Shell::start_in(terminal);
+    let job = "trap 'exit 0' INT; read name; echo \"=$name\"; while :; do sleep 0.1; done";
+    std::fs::write(shell.terminal.file("job"), job).unwrap();
+    let run = "fencegate run nightly --once-for 2026-12-26 --ttl 10m --";
+    shell.enter(&format!("{run} sh job"));
+    shell.enter("Ada");
+    shell.shows("=Ada").await;
+    shell.press(CTRL_C);
+    shell.shows("has not succeeded").await;
+    assert_eq!(shell.terminal.run(&format!("{run} echo ran")), "ran\n");
+}

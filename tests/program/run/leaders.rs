@@ -111,7 +111,7 @@ async fn tokens_never_fall_while_leaders_are_paused_cut_off_and_killed() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs flock")]
 async fn processes_that_a_deposed_leader_left_behind_end_before_it_starts_again() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let work = "exec 9> running; flock --nonblock 9 || exit 1
         test -e deposed && exit 7
         trap '' TERM; sleep 600 &
@@ -143,7 +143,7 @@ async fn leader_lasts_through_an_outage_and_hands_over_at_its_exit() {
 
 #[tokio::test]
 async fn leader_that_was_asked_to_end_does_not_stand_again() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let work = "trap 'fencegate lease release scheduler --force; exit' TERM; touch begun; sleep 600 & wait";
     std::fs::write(terminal.file("work.sh"), work).unwrap();
     let mut leader = terminal.start("fencegate run scheduler --lead -- sh work.sh");
@@ -154,7 +154,7 @@ async fn leader_that_was_asked_to_end_does_not_stand_again() {
 
 #[tokio::test]
 async fn leader_that_is_asked_to_end_after_its_command_was_killed_does_not_stand_again() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     // The worker's first SIGTERM follows the kill. It then asks `run` to stop, until that is forwarded.
     let work = "test -e stopping && exit 7
         depose() { trap '' TERM; fencegate lease release scheduler --force; exit; }

@@ -148,7 +148,7 @@ async fn waiting_job_reports_an_outage_once() {
 
 #[tokio::test]
 async fn nested_runs_in_opposite_order_say_what_they_wait_for() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let nested = |outer: &str, inner: &str| {
         let wait = format!("touch {outer}; while ! test -e {inner}; do sleep 0.05; done");
         let inner = format!("exec fencegate run {inner} -- true");

@@ -1,10 +1,12 @@
 //! `fencegate run`: a command that runs while a fence is held.
 
+mod fenced_or_refused;
 mod leaders;
 mod many_jobs;
 mod pid_1;
 mod scheduled_jobs;
 mod slots;
+mod token_variables;
 mod unchanged_programs;
 // It needs Linux's `script`.
 mod clock_jumps;
@@ -28,7 +30,7 @@ use crate::{
 
 /// Returns a terminal with its locks in the database of the user, and one that uses a gateway.
 async fn terminals() -> [Terminal; 2] {
-    [Terminal::new(), Terminal::with_gateway(&[]).await]
+    [Terminal::with_sqlite(), Terminal::with_gateway(&[]).await]
 }
 
 #[tokio::test]
@@ -77,13 +79,13 @@ async fn one_command_runs_at_a_time() {
 fn many_runs_create_the_database_at_once() {
     for _ in 0..5 {
         let twelve = "for i in $(seq 12); do fencegate run nightly -- echo done 2>$i || cat $i & done; wait";
-        assert_eq!(Terminal::new().run(twelve), "done\n".repeat(12));
+        assert_eq!(Terminal::with_sqlite().run(twelve), "done\n".repeat(12));
     }
 }
 
 #[test]
 fn inner_run_of_the_same_fence_shares_the_lease() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     std::fs::write(terminal.file("show"), "echo $FENCING_TOKEN").unwrap();
     let script = "sh show
         fencegate run nightly -- sh show
@@ -147,7 +149,7 @@ async fn role_of_a_program_needs_only_usage_of_the_schema() {
 
 #[test]
 fn command_that_outlives_its_lease_does_not_succeed() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let error = terminal.fail(
         76,
         "fencegate run nightly -- fencegate lease release nightly --force",
@@ -161,7 +163,7 @@ fn command_that_outlives_its_lease_does_not_succeed() {
 
 #[test]
 fn fence_can_be_named_by_a_flag() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let run = "fencegate run --fence nightly -- sh -c 'echo $FENCEGATE_FENCE'";
     assert_eq!(terminal.run(run), "nightly\n");
     terminal.fail(2, "fencegate run nightly --fence other -- true");
@@ -174,7 +176,7 @@ async fn command_ends_soon_after_a_release_by_force() {
     let (backend, mut postgres) = (Backend::postgres().await, Terminal::new());
     postgres.set_database(&backend.url);
     let gateway = Terminal::with_gateway(&["--allow-force-release"]).await;
-    for terminal in [Terminal::new(), gateway, postgres] {
+    for terminal in [Terminal::with_sqlite(), gateway, postgres] {
         let mut run = terminal.start("fencegate run nightly --ttl 1h -- sh -c 'touch begun; exec sleep 600'");
         terminal.until("begun").await;
         let error = terminal.fail(2, "fencegate lease release nightly");
@@ -261,7 +263,7 @@ async fn lost_lease_ends_all_processes(
 async fn command_ends_when_the_lock_service_does_not_answer() {
     let etcd = Etcd::start().await;
     let options = format!("--store sqlite:store.db --locks {}", etcd_url(&etcd));
-    lost_lease_ends_all_processes(Terminal::new(), &options, |_| etcd.stop()).await;
+    lost_lease_ends_all_processes(Terminal::with_sqlite(), &options, |_| etcd.stop()).await;
 }
 
 #[tokio::test]
@@ -273,7 +275,7 @@ async fn command_ends_when_the_gateway_does_not_answer() {
 /// As by `timeout -k`, or by the kernel when memory is short.
 #[tokio::test]
 async fn command_ends_with_a_killed_run() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     // When `run` passes a signal on, it has told its watchdog of the command.
     let job = "trap '' TERM USR1; sleep 600 & echo $! > child
         trap 'mv child begun' USR1; kill -s USR1 $PPID; wait; wait";
@@ -298,7 +300,7 @@ async fn command_ends_with_a_killed_run() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn ignored_signals_stay_ignored() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let ignored = terminal.run(
         "trap '' HUP INT; fencegate run nightly -- sed -n 's/^SigIgn:.*\\(.\\)$/\\1/p' /proc/self/status",
     );
@@ -329,7 +331,7 @@ async fn only_the_main_thread_and_the_command_take_interruptions() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's script")]
 async fn command_reads_from_the_terminal_and_gets_its_signals() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let job = "read name; echo \"hello $name\"
         trap 'echo interrupted; exit 5' INT; touch begun; while :; do sleep 0.1; done";
     std::fs::write(terminal.file("job"), job).unwrap();
@@ -352,7 +354,7 @@ async fn command_reads_from_the_terminal_and_gets_its_signals() {
 
 #[test]
 fn command_that_cannot_be_started_has_the_status_of_shells() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     terminal.run("echo 'echo no first line' > plain; printf '#!/no/such/shell\\n' > broken; chmod +x plain broken; touch data; mkdir folder");
     for (command, status, reason) in [
         ("no-such-program", 127, "there is no such program"),
@@ -381,7 +383,7 @@ fn command_that_cannot_be_started_has_the_status_of_shells() {
 
 #[tokio::test]
 async fn redis_that_is_down_is_not_taken_for_an_open_transaction() {
-    let (mut terminal, mut redis) = (Terminal::new(), Redis::start().await);
+    let (mut terminal, mut redis) = (Terminal::with_sqlite(), Redis::start().await);
     terminal.set("FENCEGATE_STORE", "sqlite:store.db");
     terminal.set("FENCEGATE_LOCKS", &redis.url());
     terminal.run("fencegate run billing -- true");
@@ -417,4 +419,34 @@ async fn client_of_a_gateway_warns_that_the_run_around_it_holds_its_fence() {
     let command = format!("'{}' client_of_a_gateway_warns_that_the_run", tests.display());
     let log = terminal.fail(0, &format!("fencegate run around-client --ttl 10m -- {command}"));
     assert!(log.contains("held by the `fencegate run` around"), "{log}");
+}
+
+#[tokio::test]
+async fn job_that_has_lost_its_lease_ends_although_standard_error_is_not_read() {
+    let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());
+    terminal.set_database(&backend.url);
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    let mut filler = writer.try_clone().unwrap();
+    rustix::io::ioctl_fionbio(&filler, true).unwrap();
+    while filler.write(b"x").is_ok() {}
+    rustix::io::ioctl_fionbio(&filler, false).unwrap();
+    drop(filler);
+    let run = "exec fencegate run nightly --ttl 10m -- sh -c 'echo $$ > pid; mv pid begun; exec sleep 600'";
+    let mut run = terminal.command(run).stderr(writer).spawn().unwrap();
+    terminal.until("begun").await;
+    let job = std::fs::read_to_string(terminal.file("begun")).unwrap();
+    backend
+        .locks
+        .force_release(&"nightly".parse().unwrap())
+        .await
+        .unwrap();
+    eventually(CONDITION_TIMEOUT, async || !is_alive(job.trim().parse().unwrap())).await;
+    // The explanation is late, but not lost.
+    let output = std::io::read_to_string(&mut reader).unwrap();
+    assert!(
+        output.contains("the lease of nightly is lost"),
+        "{}",
+        output.trim_start_matches('x')
+    );
+    assert_eq!(run.wait().unwrap().code(), Some(76));
 }

@@ -22,7 +22,7 @@ fn pid_namespace() -> Option<&'static str> {
 
 #[test]
 fn ended_orphans_are_reaped() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let job = "import os, subprocess, time
 subprocess.run(['sh', '-c', 'sleep 0.1 & echo $! > orphan'])
 orphan, end = open('orphan').read().strip(), time.time() + 30
@@ -44,12 +44,12 @@ fn status_of(terminal: &Terminal, script: &str) -> String {
 #[test]
 fn interrupted_command_gives_130() {
     let script = "exec fencegate run nightly -- sh -c 'kill -INT $$'";
-    assert_eq!(status_of(&Terminal::new(), script), "130\n");
+    assert_eq!(status_of(&Terminal::with_sqlite(), script), "130\n");
 }
 
 #[test]
 fn interrupted_wait_gives_130() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     terminal.acquire("nightly");
     let script = "(until grep -qs 'waiting for nightly' log; do sleep 0.05; done; kill -INT $$) &
         exec fencegate run nightly -- true 2>log";

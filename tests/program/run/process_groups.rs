@@ -14,7 +14,7 @@ const WORKER: &str = "trap 'echo >> terms' TERM; echo $$ > pid; mv pid worker
 
 /// Starts a script under `run`, and waits for its worker.
 async fn start(grace: &str, script: &str) -> (Terminal, Process) {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     std::fs::write(terminal.file("worker.sh"), WORKER).unwrap();
     std::fs::write(terminal.file("job.sh"), format!("{script}\necho finished")).unwrap();
     let run = terminal.start(&format!(
@@ -123,7 +123,7 @@ async fn step_ends_with_a_run_that_is_killed_during_the_grace_period() {
 
 #[tokio::test]
 async fn child_from_before_the_run_is_no_part_of_the_job() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     std::fs::write(terminal.file("worker.sh"), WORKER).unwrap();
     let script = "timeout 1h sh worker.sh > /dev/null 2>&1 &
         exec fencegate run nightly -- sh -c 'kill $PPID; exec sleep 600'";
@@ -136,7 +136,7 @@ async fn child_from_before_the_run_is_no_part_of_the_job() {
 async fn worker_of_a_killed_command_gets_no_second_sigterm_from_a_stop_or_a_loss() {
     let loss = "fencegate lease release nightly --force; until grep -q 'is lost' log; do sleep 0.2; done";
     for (event, status) in [("kill $PPID", 137), (loss, 76)] {
-        let terminal = Terminal::new();
+        let terminal = Terminal::with_sqlite();
         // As with `process.once` in Node.js, a second SIGTERM ends the worker.
         let work = format!(
             "save() {{ trap - TERM; {event}; sleep 1; : > saved; exit; }}

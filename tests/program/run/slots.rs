@@ -10,7 +10,7 @@ async fn waiter_gets_the_slot_that_another_run_has_lost() {
     let (backend, mut on_postgres) = (Backend::postgres().await, Terminal::new());
     on_postgres.set_database(&backend.url);
     let gateway = Terminal::with_gateway(&["--allow-force-release"]).await;
-    for terminal in [Terminal::new(), on_postgres, gateway] {
+    for terminal in [Terminal::with_sqlite(), on_postgres, gateway] {
         let work = "sh -c 'echo $FENCEGATE_FENCE >> begun; exec sleep 600'";
         let start = || terminal.start(&format!("fencegate run export --limit 2 -- {work}"));
         let begun = || std::fs::read_to_string(terminal.file("begun")).unwrap_or_default();

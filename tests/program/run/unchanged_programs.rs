@@ -203,7 +203,7 @@ async fn pooler_that_refuses_the_token_leads_to_the_way_out() {
     let error = terminal.fail(2, "fencegate run billing -- psql -X $DATABASE_URL -c 'select 1'");
     assert!(error.contains("unsupported startup parameter"), "{error}");
     let help = terminal.run("fencegate run --help");
-    let way_out = "env -u PGOPTIONS";
+    let way_out = "--explicit-token";
     assert!(
         help.contains("unsupported startup parameter") && help.contains(way_out),
         "{help}"
@@ -218,6 +218,6 @@ async fn pooler_that_refuses_the_token_leads_to_the_way_out() {
         "{report}"
     );
     terminal.run(&format!(
-        "fencegate run billing -- {way_out} psql -X $DATABASE_URL -c 'select 1'"
+        "fencegate run billing {way_out} -- psql -X $DATABASE_URL -c 'select 1'"
     ));
 }

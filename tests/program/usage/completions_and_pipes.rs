@@ -54,7 +54,7 @@ fn run_to(terminal: &Terminal, verb: &str, stdout: impl Into<Stdio>) -> (Option<
 
 #[test]
 fn closed_pipe_is_no_error() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     for verb in PRINTING_VERBS {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);

@@ -43,7 +43,7 @@ fn error_names_the_mistake_and_what_to_write() {
         ("run a --ttl ten -- true", 2, "expected a duration such as 10s"),
         ("lease acquire a --ttl=-1s", 2, "--ttl"),
         (
-            "lease acquire a --ttl=1ms",
+            "lease acquire a --ttl=1ms --store sqlite:locks.db",
             1,
             "the TTL must be from 100ms to 24h",
         ),

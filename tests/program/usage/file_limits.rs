@@ -54,7 +54,7 @@ fn settings_keys_and_certificates_are_refused_past_their_limit() {
 
 #[test]
 fn file_is_read_up_to_its_last_allowed_byte() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     let mut token = terminal.acquire("a");
     token.insert_str(0, &" ".repeat((16 << 20) - token.len()));
     std::fs::write(terminal.file("token"), token).unwrap();
@@ -65,7 +65,7 @@ fn file_is_read_up_to_its_last_allowed_byte() {
 
 #[test]
 fn value_is_refused_past_its_limit() {
-    let mut terminal = Terminal::new();
+    let mut terminal = Terminal::with_sqlite();
     terminal.set("FENCING_TOKEN", &terminal.acquire("a"));
     terminal.run("truncate -s 2G huge");
     for (file, arguments) in [

@@ -8,14 +8,14 @@ const LARGE_MACHINE: &str = "ulimit -d 2097152; export TOKIO_WORKER_THREADS=64 R
 
 #[test]
 fn program_under_test_has_no_capabilities() {
-    let status = Terminal::new().run("fencegate run job -- sh -c 'grep CapPrm /proc/$PPID/status'");
+    let status = Terminal::with_sqlite().run("fencegate run job -- sh -c 'grep CapPrm /proc/$PPID/status'");
     assert_eq!(status, "CapPrm:\t0000000000000000\n");
 }
 
 #[test]
 fn command_needs_few_threads_on_a_large_machine() {
     let script = format!("{LARGE_MACHINE}; timeout 60 fencegate run job -- echo done");
-    assert_eq!(Terminal::new().run(&script), "done\n");
+    assert_eq!(Terminal::with_sqlite().run(&script), "done\n");
 }
 
 #[test]

@@ -103,7 +103,7 @@ async fn spellings_of_an_sqlite_url_lead_to_the_same_locks() {
 
 #[test]
 fn names_that_look_the_same_are_reported() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     for (name, usual) in [("job ", "job"), ("cafe\u{301}", "caf\u{e9}")] {
         let errors = terminal.run(&format!("fencegate lease acquire '{name}' 2>&1 >/dev/null"));
         assert!(

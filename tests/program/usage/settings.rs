@@ -186,7 +186,7 @@ fn variable_that_is_nearly_a_setting_is_named() {
         );
         assert_eq!(warning, expected);
     }
-    let warning = warnings("FENCEGATE_STORE_URL=sqlite:a.db", "run a -- true");
+    let warning = warnings("FENCEGATE_STORE_URL=sqlite:a.db", "run a -- true; test $? = 2");
     assert!(warning.contains("did you mean FENCEGATE_STORE?"), "{warning}");
 }
 

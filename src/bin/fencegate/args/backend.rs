@@ -7,6 +7,7 @@ use super::{GatewayArgs, ServerArgs, unread_database_hint};
 use crate::{
     backend::Backend,
     exit_status::{ExitStatus, Failure},
+    usage_error,
 };
 
 /// The default is a single connection, because a process that holds one fence may run beside hundreds of
@@ -17,8 +18,8 @@ const CONNECTIONS: u32 = 1;
 /// its failure.
 const WRITE_CONNECTIONS: u32 = 2;
 
-/// `--gateway` or FENCEGATE_GATEWAY, else `--store` or FENCEGATE_STORE, else DATABASE_URL, else an SQLite
-/// file of this user. `settings` lets a `--store` on the command line beat a FENCEGATE_GATEWAY.
+/// `--gateway` or FENCEGATE_GATEWAY, else `--store` or FENCEGATE_STORE, else DATABASE_URL, else the SQLite
+/// file of this user's `serve`. `settings` lets a `--store` on the command line beat a FENCEGATE_GATEWAY.
 #[derive(Args)]
 pub struct BackendArgs {
     #[command(flatten)]
@@ -35,15 +36,9 @@ impl BackendArgs {
         self.connect_servers(CONNECTIONS).await
     }
 
-    /// Returns whether neither arguments nor environment say where the locks are.
-    pub fn is_default(&self) -> anyhow::Result<bool> {
-        Ok(self.gateway.client()?.is_none() && !self.servers.are_given())
-    }
-
-    /// Returns whether the locks are in a local SQLite file that no `--store` has chosen. It is the user's
-    /// default file, or one that `DATABASE_URL` names.
+    /// Returns whether the locks are in a local SQLite file that `DATABASE_URL` names, and no `--store`.
     pub fn is_local_by_default(&self) -> anyhow::Result<bool> {
-        Ok(self.gateway.client()?.is_none() && self.servers.is_local_by_default()?)
+        Ok(self.gateway.client()?.is_none() && self.servers.is_local_by_default())
     }
 
     /// Returns the URL of the database, if the arguments or the environment have one.
@@ -51,10 +46,21 @@ impl BackendArgs {
         self.servers.store_url()
     }
 
-    /// Connects. Creates an SQLite file that does not exist.
-    pub async fn connect(&self) -> anyhow::Result<Backend> {
+    /// Connects in order to acquire a lease. Creates an SQLite file that does not exist.
+    ///
+    /// There is no default database here. Under cron or sudo, `DATABASE_URL` goes missing, and a lock in the
+    /// user's own file would not exclude the holder of the same fence in Postgres.
+    pub async fn connect_to_acquire(&self) -> anyhow::Result<Backend> {
         if let Some(client) = self.gateway.client()? {
             return Ok(Backend::Gateway(client));
+        }
+        if !self.servers.are_given() {
+            usage_error(&format!(
+                "no database is named: set DATABASE_URL{}, or give --store postgres://user@host/database. A \
+                 crontab and sudo do not have the variables of your shell. To lock on this machine only, \
+                 give --store sqlite:FILE",
+                unread_database_hint()
+            ));
         }
         self.connect_servers(CONNECTIONS).await
     }

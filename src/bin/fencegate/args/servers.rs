@@ -75,11 +75,12 @@ impl ServerArgs {
         self.store.url().is_some() || self.locks().is_some()
     }
 
-    pub fn is_local_by_default(&self) -> anyhow::Result<bool> {
-        let (store, locks) = self.urls()?;
-        Ok(locks.is_none()
-            && given_url(&self.store.store).is_none()
-            && connect::sqlite_file(&store).is_some())
+    pub fn is_local_by_default(&self) -> bool {
+        let is_file = self
+            .store
+            .url()
+            .is_some_and(|url| connect::sqlite_file(&url).is_some());
+        is_file && self.locks().is_none() && given_url(&self.store.store).is_none()
     }
 
     /// Returns the URLs of the database and of the lock service. If neither is configured, the database is

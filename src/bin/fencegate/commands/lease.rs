@@ -170,7 +170,7 @@ impl LeaseVerb {
 impl AcquireCommand {
     /// Prints only the token on standard output, so that a script can store it in a variable.
     async fn run(self) -> anyhow::Result<()> {
-        let (fence, backend) = (&self.fence, self.backend.connect().await?);
+        let (fence, backend) = (&self.fence, self.backend.connect_to_acquire().await?);
         let options = AcquireOptions {
             ttl: self.ttl,
             wait: self.wait,

@@ -34,6 +34,8 @@ use crate::{
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REJECTIONS: u32 = 10;
 const NO_JOB_LIST: &str = "not shown: that needs Postgres, with the schema and gateway of 0.1.6 or later";
+const NO_TOKEN_NOTE: &str =
+    "tables in optional mode may accept their stale writes: see docs/unchanged-job.md";
 const GATEWAY_TABLES_NOTE: &str =
     "a gateway lists only the tables that had lost their protection at its last check";
 
@@ -164,6 +166,10 @@ impl StatusReport {
                 Some([]) => {}
                 Some(jobs) => text += &section("JOBS", Some(format_jobs(jobs, overview.job_count))),
             }
+            if !overview.jobs_without_token.is_empty() {
+                let jobs = format!("{}\n({NO_TOKEN_NOTE})", overview.jobs_without_token.join("\n"));
+                text += &section("JOBS WHOSE TOKEN HAS NEVER ARRIVED", Some(jobs));
+            }
             text += &section("HELD FENCES", Some(format_fences(&overview.fences)));
             if has_more {
                 text += &format!("\n(the first {}: `fencegate lease list` has all)", self.limit);
@@ -189,6 +195,7 @@ async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<Overvi
     let name = fence.as_str();
     let mut overview = backend.overview(name, PAGE_SIZE).await?.unwrap_or_default();
     overview.troubles.retain(|trouble| trouble.fence == name);
+    overview.jobs_without_token.retain(|job| job == name);
     if let Some(jobs) = &mut overview.jobs {
         jobs.retain(|job| job.fence == name);
         overview.job_count = jobs.len() as u64;

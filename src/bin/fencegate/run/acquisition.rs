@@ -143,7 +143,7 @@ impl RunAcquisition<'_> {
     }
 
     /// Retries a request during an outage, and reports the outage once.
-    async fn until_answered<T, F: Future<Output = anyhow::Result<T>>>(
+    pub async fn until_answered<T, F: Future<Output = anyhow::Result<T>>>(
         &self,
         request: impl Fn() -> F,
     ) -> anyhow::Result<T> {

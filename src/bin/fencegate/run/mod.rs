@@ -2,13 +2,19 @@
 //! `prove` to start its copies.
 
 pub mod acquisition;
-pub mod dropped_token;
+mod background_steps;
+pub mod fenced_command;
 pub mod interruptions;
 pub mod job;
+#[cfg_attr(not(feature = "postgres"), path = "no_postgres.rs")]
+mod job_database;
 mod process_tree;
 pub mod processes;
 mod shutdown;
 pub mod signals;
 pub mod supervisor;
 mod terminal;
+mod token_variables;
+#[cfg(feature = "postgres")]
+mod unfenced_tables;
 mod watchdog;

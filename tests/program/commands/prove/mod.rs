@@ -247,3 +247,15 @@ async fn failure_of_the_second_connection_names_its_cause() {
     let error = terminal.fail(69, "fencegate prove --test-database postgres -- true");
     assert!(error.contains("too many connections"), "{error}");
 }
+
+#[tokio::test]
+async fn job_under_run_whose_token_is_dropped_is_told_so() {
+    let (_server, terminal) = open().await;
+    terminal.run("fencegate migrate && fencegate protect --all-tables public --mode optional");
+    let job = "fencegate run f --ttl 2s -- env -u PGOPTIONS -u PGAPPNAME $JOB $DATABASE_URL";
+    let output = terminal.run(&format!("fencegate prove -- {job}; test $? = 4"));
+    assert!(
+        output.contains("has reached it without a token") && !output.contains("--all-tables"),
+        "{output}"
+    );
+}

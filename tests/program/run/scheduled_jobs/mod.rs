@@ -1,5 +1,7 @@
 //! `fencegate run --once` and `--once-for`: jobs that cron or systemd starts on several machines. Each terminal is a machine with a home folder of its own.
 
+#[cfg(target_os = "linux")]
+mod background_steps;
 mod faults;
 mod signals;
 mod warnings;
@@ -121,11 +123,8 @@ async fn scheduled_time_is_repeated_until_a_run_has_succeeded_also_with_etcd() {
         let note = run("2026-12-26T01:00+01:00");
         assert!(note.contains("skipped: nightly is done already"), "{note}");
         assert_eq!(run("2026-12-26 --quiet"), "");
-        let note = run("2026-12-25 --quiet");
-        assert!(
-            note.contains("skipped: nightly was not run for 2026-12-25"),
-            "{note}"
-        );
+        let note = terminal.fail(1, "fencegate run nightly --once-for 2026-12-25 --quiet -- true");
+        assert!(note.contains("nightly was not run for 2026-12-25"), "{note}");
         terminal.fail(1, "fencegate run nightly --once-for 2026-12-25 --wait 1h -- true");
         assert_eq!(run("2026-12-25 --backfill"), "ran\n");
         let history = terminal.run("fencegate history nightly --limit 1");
@@ -196,7 +195,7 @@ fn date_in_digits_or_mistyped_year_runs_with_a_warning() {
 
 #[test]
 fn time_that_cannot_be_stored_is_refused() {
-    let mut terminal = Terminal::new();
+    let mut terminal = Terminal::with_sqlite();
     let error = terminal.fail(2, &format!("{RUN_FOR_A_DAY} -- true"));
     assert!(
         error.contains("--once-for needs a lock that all machines share"),
@@ -219,11 +218,6 @@ fn forgotten_database_stops_the_job() {
     assert!(
         error.contains("DATABSE_URL names a Postgres") && !error.contains("hunter2"),
         "{error}"
-    );
-    let note = terminal.run("fencegate run nightly -- true 2>&1");
-    assert!(
-        note.contains("other machines are not excluded") && note.contains("DATABSE_URL"),
-        "{note}"
     );
     // Django and Rails begin with such a file.
     terminal.set("DATABASE_URL", "sqlite:app.db");

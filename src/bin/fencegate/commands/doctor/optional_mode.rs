@@ -1,14 +1,15 @@
-//! Unprotected tables beside tables in optional mode, such as those that a migration has added.
+//! What can leave a job unfenced in optional mode: an unprotected table, and a token that does not arrive.
 
 use fencegate::internal::{
     database::postgres::{PrimaryPool, begin_without_standby_check},
     text::shell_word,
 };
 
-use super::report::{Report, Severity::Note};
-
-/// How many tables of a schema a finding names.
-const MAX_NAMES: usize = 10;
+use super::report::{
+    Report,
+    Severity::{Note, Warning},
+};
+use crate::output::abbreviate;
 
 const UNPROTECTED_TABLES_QUERY: &str = "
     select s.schema::text, array_agg(o.identity order by o.identity)
@@ -18,27 +19,52 @@ const UNPROTECTED_TABLES_QUERY: &str = "
            fencegate.tables_in_schema(s.schema) t (relation),
            fencegate.protection_of(t.relation) p,
            pg_identify_object('pg_class'::regclass, t.relation, 0) o
-     where p.arguments is null group by 1 order by 1";
+     where p.arguments is null and not fencegate.is_exempt(t.relation) group by 1 order by 1";
 
 pub async fn check_unprotected_tables(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let schemas: Vec<(String, Vec<String>)> = sqlx::query_as(UNPROTECTED_TABLES_QUERY)
         .fetch_all(&mut *begin_without_standby_check(pool).await?)
         .await?;
     for (schema, tables) in schemas {
-        let mut names = tables[..tables.len().min(MAX_NAMES)].join(", ");
-        if tables.len() > MAX_NAMES {
-            names += &format!(" and {} more", tables.len() - MAX_NAMES);
-        }
+        let names = abbreviate(&tables);
         report
             .add(
                 Note,
                 format!("the schema {schema} has tables in optional mode, and unprotected ones: {names}"),
             )
-            .why("a job under `fencegate run` can write to these after it has lost its lease")
+            .why(
+                "a stale holder can write to these. After --all-tables, `fencegate run` protects them before \
+                 its command, or does not start it",
+            )
             .remedy(format!(
-                "after each migration: fencegate protect --all-tables {} --mode optional",
+                "fencegate protect --all-tables {} --mode optional",
                 shell_word(&schema)
             ));
+    }
+    Ok(())
+}
+
+pub async fn check_token_arrivals(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let jobs: Vec<String> = sqlx::query_scalar("select name from fencegate.jobs_without_token() order by 1")
+        .fetch_all(&mut *begin_without_standby_check(pool).await?)
+        .await?;
+    if !jobs.is_empty() {
+        report
+            .add(
+                Warning,
+                format!(
+                    "no write has ever carried the token of these jobs: {}",
+                    abbreviate(&jobs)
+                ),
+            )
+            .why(
+                "if they write, then a driver, a pooler or sudo drops the token, and tables in optional mode \
+                 accept their stale writes",
+            )
+            .remedy(
+                "see docs/unchanged-job.md. If a job passes FENCING_TOKEN itself, or needs no token, give \
+                 `fencegate run` the flag --explicit-token",
+            );
     }
     Ok(())
 }

@@ -80,7 +80,7 @@ const OTHER_WRITERS_QUERY: &str = "
       from pg_roles r, pg_namespace n, fencegate.present_protections() p
      where n.nspname = 'fencegate' and r.rolcanlogin and not has_schema_privilege(r.oid, n.oid, 'usage')
        and not pg_has_role(n.nspowner, r.oid, 'usage')
-       and has_table_privilege(r.oid, p.relation, 'insert, update, delete')";
+       and fencegate.may_write(r.oid, p.relation)";
 
 /// The logins that may use the schema only because they are members of `pg_read_all_data`.
 const READERS_QUERY: &str = "

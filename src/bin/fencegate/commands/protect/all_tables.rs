@@ -1,25 +1,30 @@
 //! `fencegate protect --all-tables`: optional mode for each table of a schema that has no other protection.
 //!
+//! The database remembers the schema, so that `run` can protect its later tables.
+//!
 //! Each table gets a transaction of its own. To lock all tables in one would deadlock with the application.
 
 use anyhow::{Context, bail};
 use fencegate::internal::database::postgres::PrimaryPool;
 use serde::Serialize;
-use sqlx::{AssertSqlSafe, Postgres, Row, Transaction, postgres::PgRow, postgres::types::Oid};
+use sqlx::{PgConnection, Row, postgres::PgRow, postgres::types::Oid};
 
-use super::{SharedArgs, explain, require_optional_mode};
-use crate::output::note;
+use super::{SharedArgs, exemptions, explain};
+use crate::{
+    output::{abbreviate, note},
+    protection,
+};
 
 /// Finds a schema by its name. Like a table's name, it is first read as in SQL, and otherwise literally.
 const SCHEMA_QUERY: &str = r#"
-    select n.oid, quote_ident(n.nspname) from pg_namespace n
+    select n.oid, n.nspname::text, quote_ident(n.nspname) from pg_namespace n
      where n.nspname in ($1, lower($1)) or '"' || replace(n.nspname, '"', '""') || '"' = $1
      order by n.nspname = lower($1) desc limit 1"#;
 
 /// Lists the tables of a schema, without locking them. Children come first, so that the transaction of their
 /// parent need not lock them.
 const TABLES_QUERY: &str = "
-    select c.oid, t.name, pg_has_role(c.relowner, 'usage') as is_owned, p.is_optional, l.problem, l.remedy,
+    select c.oid, t.name, fencegate.is_exempt(c.oid) as is_exempt, p.is_optional, l.problem, l.remedy,
            exists (select from fencegate.partition_tree(c.oid) part
                     where not exists (select from fencegate.own_triggers(part.relid))) as has_new_partition
       from fencegate.tables_in_schema($1::oid) listed
@@ -29,18 +34,21 @@ const TABLES_QUERY: &str = "
       left join fencegate.lost_protections() l on l.protected_table = t.name
      order by c.relkind = 'r' and c.relhassubclass, n.nspname, c.relname";
 
-/// Returns no row if the table has another protection. A table in optional mode keeps its operations.
-const PROTECT: &str = "
-    select fencegate.protect(
-               $1::oid, mode => 'optional',
-               operations => coalesce(array_to_string(p.operations, ','), 'insert,update,delete'))
-      from fencegate.protection_of($1::oid) p where p.is_optional is not false";
+/// Lists the other schemas whose tables `run` would not protect.
+const OTHER_SCHEMAS_QUERY: &str = "
+    select quote_ident(n.nspname) from pg_namespace n
+     where n.nspname not in ('fencegate', 'information_schema') and not n.nspname ^@ 'pg_'
+       and n.nspname not in (select s.name from fencegate.optional_schema s)
+       and exists (select from pg_class c
+                    where c.relnamespace = n.oid and c.relkind in ('r', 'p') and not c.relispartition
+                      and not exists (select from pg_depend d
+                                       where (d.classid, d.objid, d.deptype) = (c.tableoid, c.oid, 'e')))
+     order by 1";
 
 struct ListedTable {
     oid: Oid,
     /// Qualified, and quoted for SQL.
     name: String,
-    is_owned: bool,
     state: ProtectionState,
 }
 
@@ -48,6 +56,7 @@ enum ProtectionState {
     /// It has no protection, or is in optional mode and lacks triggers, for example on a new partition.
     NeedsProtection,
     Optional,
+    Exempt,
     OtherProtection,
     /// Optional mode would hide this loss.
     LostOtherProtection {
@@ -63,7 +72,10 @@ struct SchemaSummary {
     protected: Vec<String>,
     already_optional: Vec<String>,
     other_protection: Vec<String>,
+    /// By `--except` or `unprotect`.
+    left_out: Vec<String>,
     failed: Vec<FailedTable>,
+    other_schemas: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -72,11 +84,34 @@ struct FailedTable {
     error: String,
 }
 
-pub(super) async fn protect(args: &SharedArgs, schema: &str) -> anyhow::Result<()> {
+pub(super) async fn protect(args: &SharedArgs, schema: &str, exceptions: &[String]) -> anyhow::Result<()> {
     let pool = args.connect()?;
-    let (schema, tables) = list_tables(args.begin(&pool).await?, schema).await?;
+    let query = sqlx::query_as::<_, (Oid, String, String)>(SCHEMA_QUERY).bind(schema);
+    let found = query.fetch_optional(&mut *args.begin(&pool).await?).await;
+    let Some((oid, name, quoted_name)) = found.map_err(explain)? else {
+        bail!("there is no schema {schema} in this database");
+    };
+    // The exceptions come first, or a `run` that starts meanwhile would protect them.
+    for exception in exceptions {
+        exempt(args, &pool, &name, exception).await?;
+    }
+    let mut transaction = args.begin(&pool).await?;
+    let remember = sqlx::query("select fencegate.remember_schema($1::name)").bind(&name);
+    remember.execute(&mut *transaction).await.map_err(explain)?;
+    let tables = list_tables(&mut transaction, oid).await?;
+    let other_schemas = sqlx::query_scalar(OTHER_SCHEMAS_QUERY)
+        .fetch_all(&mut *transaction)
+        .await
+        .map_err(explain)?;
+    let warning = sqlx::query_scalar::<_, Option<String>>("select fencegate.takeover_warning()");
+    if let Some(warning) = warning.fetch_one(&mut *transaction).await.map_err(explain)? {
+        note(&warning);
+    }
+    transaction.commit().await.map_err(explain)?;
+
     let mut summary = SchemaSummary {
-        schema,
+        schema: quoted_name,
+        other_schemas,
         ..SchemaSummary::default()
     };
     let finished = protect_each(args, &pool, tables, &mut summary).await;
@@ -91,20 +126,33 @@ pub(super) async fn protect(args: &SharedArgs, schema: &str) -> anyhow::Result<(
     Ok(())
 }
 
-/// Returns the schema's name in SQL, and its tables.
-async fn list_tables(
-    mut transaction: Transaction<'_, Postgres>,
-    schema: &str,
-) -> anyhow::Result<(String, Vec<ListedTable>)> {
-    require_optional_mode(&mut transaction).await?;
-    let query = sqlx::query_as::<_, (Oid, String)>(SCHEMA_QUERY).bind(schema);
-    let Some((oid, name)) = query.fetch_optional(&mut *transaction).await.map_err(explain)? else {
-        bail!("there is no schema {schema} in this database");
-    };
-    let query = sqlx::query(TABLES_QUERY).bind(oid);
-    let rows = query.fetch_all(&mut *transaction).await.map_err(explain)?;
-    transaction.rollback().await.map_err(explain)?;
-    Ok((name, rows.iter().map(read_table).collect::<Result<_, _>>()?))
+/// Stores a table of `--except`.
+async fn exempt(args: &SharedArgs, pool: &PrimaryPool, schema: &str, table: &str) -> anyhow::Result<()> {
+    let mut transaction = args.begin(pool).await?;
+    let spellings = exemptions::resolve(&mut transaction, table, Some(schema)).await?;
+    for name in &spellings {
+        exemptions::exempt(&mut transaction, name).await?;
+    }
+    match spellings.last() {
+        None => bail!("--except {table} names no table in a schema of this database"),
+        Some(name) if name.oid.is_none() => {
+            note(&format!(
+                "there is no table {} yet. If it is created, it stays unprotected",
+                name.qualified
+            ));
+        }
+        Some(_) => {}
+    }
+    transaction.commit().await.map_err(explain)
+}
+
+async fn list_tables(connection: &mut PgConnection, schema: Oid) -> anyhow::Result<Vec<ListedTable>> {
+    let rows = sqlx::query(TABLES_QUERY)
+        .bind(schema)
+        .fetch_all(connection)
+        .await
+        .map_err(explain)?;
+    Ok(rows.iter().map(read_table).collect::<Result<_, _>>()?)
 }
 
 fn read_table(row: &PgRow) -> sqlx::Result<ListedTable> {
@@ -115,12 +163,12 @@ fn read_table(row: &PgRow) -> sqlx::Result<ListedTable> {
             remedy: row.try_get("remedy")?,
         },
         (Some(true), None) if !row.try_get::<bool, _>("has_new_partition")? => ProtectionState::Optional,
+        (None, _) if row.try_get("is_exempt")? => ProtectionState::Exempt,
         _ => ProtectionState::NeedsProtection,
     };
     Ok(ListedTable {
         oid: row.try_get("oid")?,
         name: row.try_get("name")?,
-        is_owned: row.try_get("is_owned")?,
         state,
     })
 }
@@ -135,42 +183,26 @@ async fn protect_each(
     for table in tables {
         match &table.state {
             ProtectionState::Optional => summary.already_optional.push(table.name),
+            ProtectionState::Exempt => summary.left_out.push(table.name),
             ProtectionState::OtherProtection => summary.other_protection.push(table.name),
             ProtectionState::LostOtherProtection { problem, remedy } => summary.failed.push(FailedTable {
                 error: format!("it has lost another protection: {problem}. As its owner, run: {remedy}"),
                 table: table.name,
             }),
-            ProtectionState::NeedsProtection => match protect_table(args.begin(pool).await?, &table).await {
-                Ok(true) => summary.protected.push(table.name),
-                Ok(false) => summary.other_protection.push(table.name),
-                Err(error @ sqlx::Error::Database(_)) => summary.failed.push(FailedTable {
-                    table: table.name,
-                    error: explain(error).to_string(),
-                }),
-                Err(error) => return Err(explain(error)),
-            },
+            ProtectionState::NeedsProtection => {
+                match protection::make_optional(args.begin(pool).await?, table.oid).await {
+                    Ok(true) => summary.protected.push(table.name),
+                    Ok(false) => summary.other_protection.push(table.name),
+                    Err(error @ sqlx::Error::Database(_)) => summary.failed.push(FailedTable {
+                        table: table.name,
+                        error: explain(error).to_string(),
+                    }),
+                    Err(error) => return Err(explain(error)),
+                }
+            }
         }
     }
     Ok(())
-}
-
-/// Returns `false` if the table has got another protection since it was listed.
-async fn protect_table(
-    mut transaction: Transaction<'_, Postgres>,
-    table: &ListedTable,
-) -> sqlx::Result<bool> {
-    // Lock first, so that the next statement sees a protection that an open transaction is adding. For
-    // another role's table, that statement has the better error.
-    if table.is_owned {
-        let lock = format!("lock table only {} in share row exclusive mode", table.name);
-        sqlx::raw_sql(AssertSqlSafe(lock))
-            .execute(&mut *transaction)
-            .await?;
-    }
-    let query = sqlx::query(PROTECT).bind(table.oid);
-    let is_protected = query.fetch_optional(&mut *transaction).await?.is_some();
-    transaction.commit().await?;
-    Ok(is_protected)
 }
 
 impl SchemaSummary {
@@ -181,6 +213,16 @@ impl SchemaSummary {
         }
         for table in &self.other_protection {
             text += &format!("{table} keeps its other protection\n");
+        }
+        for table in &self.left_out {
+            text += &format!(
+                "{table} is left out on purpose. To protect it, give its name to `fencegate protect`\n"
+            );
+        }
+        if !self.other_schemas.is_empty() {
+            let names = abbreviate(&self.other_schemas);
+            text +=
+                &format!("these schemas have tables, too, and each needs its own --all-tables: {names}\n");
         }
         text + &format!(
             "tables in {}: {} newly protected, {} protected already, {} failed",

@@ -1,6 +1,7 @@
 //! `fencegate protect` and `unprotect`: they call the SQL functions of the same names.
 
 mod all_tables;
+mod exemptions;
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use fencegate::{
             SqlState,
             postgres::{self, PrimaryPool},
         },
+        lease::OuterLeases,
         text::shell_word,
     },
 };
@@ -26,7 +28,7 @@ use sqlx::{
 use crate::{
     args::{StoreArgs, values},
     output::{OutputArgs, note},
-    usage_error,
+    protection, usage_error,
 };
 
 const ALL_OPERATIONS: &str = "insert,update,delete";
@@ -81,13 +83,18 @@ pub struct ProtectCommand {
     /// Protected operations: with update,delete every client may insert
     #[arg(long, value_name = "OPERATION,...", default_value = ALL_OPERATIONS)]
     operations: String,
-    /// With --mode optional: protect each table of this schema that has no other protection
+    /// With --mode optional: protect each table of this schema that has no other protection. `run` then
+    /// protects the schema's later tables, too
     #[arg(
         long,
         value_name = "SCHEMA",
         conflicts_with_all = ["table", "fence", "fence_column", "column", "fence_prefix", "operations"]
     )]
     all_tables: Option<String>,
+    /// With --all-tables: leave this table unprotected from now on, even if it does not exist yet. Repeat the
+    /// flag for several tables
+    #[arg(long, value_name = "TABLE", requires = "all_tables", conflicts_with = "table")]
+    except: Vec<String>,
     /// The table, with its partitions
     #[arg(value_name = "TABLE", required_unless_present = "all_tables")]
     table: Option<String>,
@@ -118,7 +125,9 @@ struct SharedArgs {
 impl ProtectCommand {
     pub async fn run(self) -> anyhow::Result<()> {
         match (&self.all_tables, self.mode) {
-            (Some(schema), ProtectionMode::Optional) => all_tables::protect(&self.shared, schema).await,
+            (Some(schema), ProtectionMode::Optional) => {
+                all_tables::protect(&self.shared, schema, &self.except).await
+            }
             (Some(_), _) => usage_error("--all-tables needs --mode optional"),
             (None, _) => self.protect_table().await,
         }
@@ -213,7 +222,19 @@ impl UnprotectCommand {
     pub async fn run(self) -> anyhow::Result<()> {
         let unprotect = |table| sqlx::query("select fencegate.unprotect($1::oid)").bind(table);
         let pool = self.shared.connect()?;
-        let transaction = self.shared.begin(&pool).await?;
+        let mut transaction = self.shared.begin(&pool).await?;
+        if lookup_table(&mut transaction, &self.table).await?.is_none()
+            && same_name_tables(&mut transaction, &self.table).await?.is_empty()
+            && let Some(table) = exemptions::exempt_future_table(&mut transaction, &self.table).await?
+        {
+            transaction.commit().await.map_err(explain)?;
+            return self
+                .shared
+                .output
+                .print(&json!({"table": table, "was_protected": false}), || {
+                    format!("there is no table {table} yet. If it is created, it stays unprotected")
+                });
+        }
         let (table, protected_by) = execute(transaction, &self.table, unprotect).await?;
         let was_protected = protected_by.is_some();
         self.shared
@@ -228,6 +249,10 @@ impl UnprotectCommand {
     }
 }
 
+/// Matches a name that SQL can parse, with or without a schema.
+const SQL_NAME_PATTERN: &str =
+    r#"^("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*))*$"#;
+
 /// Finds a table by its name. The name is first parsed as in SQL, and otherwise taken literally.
 const TABLE_QUERY: &str = r#"
     select c.oid, format('%I.%I', n.nspname, c.relname) as name,
@@ -236,8 +261,7 @@ const TABLE_QUERY: &str = r#"
              where t.tgrelid = c.oid and t.tgname = 'fencegate_statement') as arguments
       from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.oid = coalesce(
-               case when $1 ~ '^("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*))*$'
-                    then to_regclass($1) end,
+               case when $1 ~ $2 then to_regclass($1) end,
                to_regclass((select string_agg(quote_ident(part), '.' order by place)
                               from unnest(string_to_array($1, '.')) with ordinality as p (part, place))))"#;
 
@@ -265,11 +289,8 @@ impl SharedArgs {
 
     /// Begins a transaction with the lock timeout. Fails if the role may not use fencegate.
     async fn begin(&self, pool: &PrimaryPool) -> anyhow::Result<Transaction<'static, Postgres>> {
-        let mut transaction = postgres::begin(pool).await?;
-        let timeout = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
-        let set_timeout = sqlx::query("select set_config('lock_timeout', $1, true)");
-        let set_timeout = set_timeout.bind(format!("{timeout}ms"));
-        set_timeout.execute(&mut *transaction).await.map_err(explain)?;
+        let leases = OuterLeases::from_environment();
+        let mut transaction = protection::begin(pool, self.lock_timeout, &leases).await?;
         let missing_grant = sqlx::query_scalar::<_, String>(MISSING_GRANT_QUERY);
         if let Some(error) = missing_grant
             .fetch_optional(&mut *transaction)
@@ -315,12 +336,10 @@ async fn execute<'q>(
 
 /// Finds a table, and returns its row of `TABLE_QUERY`.
 pub async fn find_table(connection: &mut PgConnection, name: &str) -> anyhow::Result<PgRow> {
-    let query = sqlx::query(TABLE_QUERY).bind(name);
-    if let Some(row) = query.fetch_optional(&mut *connection).await.map_err(explain)? {
+    if let Some(row) = lookup_table(connection, name).await? {
         return Ok(row);
     }
-    let query = sqlx::query_scalar(SAME_NAME_QUERY).bind(name);
-    let tables: Vec<String> = query.fetch_all(connection).await.map_err(explain)?;
+    let tables = same_name_tables(connection, name).await?;
     if tables.is_empty() {
         bail!("there is no table {name} in this database");
     }
@@ -329,6 +348,16 @@ pub async fn find_table(connection: &mut PgConnection, name: &str) -> anyhow::Re
         "there is no table {name} in the search path. Do you mean {}?",
         tables.join(" or ")
     )
+}
+
+async fn lookup_table(connection: &mut PgConnection, name: &str) -> anyhow::Result<Option<PgRow>> {
+    let query = sqlx::query(TABLE_QUERY).bind(name).bind(SQL_NAME_PATTERN);
+    query.fetch_optional(connection).await.map_err(explain)
+}
+
+async fn same_name_tables(connection: &mut PgConnection, name: &str) -> anyhow::Result<Vec<String>> {
+    let query = sqlx::query_scalar(SAME_NAME_QUERY).bind(name);
+    query.fetch_all(connection).await.map_err(explain)
 }
 
 /// Converts a database error for the user. An error that fencegate's functions raise keeps its hint.

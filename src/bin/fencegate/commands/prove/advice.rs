@@ -56,6 +56,15 @@ Restore the data, and add it. In this example, {instruction}:
 /// Suggests a protection for the schemas of these late writes, and the command that proves the result. The
 /// application may write to further tables after the first late write.
 pub fn suggest_protection(rows: &[CommittedRow], invocation: &Invocation) -> Option<String> {
+    if let Some(row) = rows.iter().find(|row| row.lacks_token) {
+        return Some(format!(
+            "\
+{} is in optional mode, but the late write has reached it without a token, so nothing was checked.
+Start the command with `fencegate run`. If you have, its driver, a pooler or sudo has dropped the token.
+docs/unchanged-job.md says how to pass PGOPTIONS on with each driver.",
+            row.table
+        ));
+    }
     let (_, first_table) = split_schema(&rows.first()?.table);
     let fence = first_table.replace('"', "");
     let schemas: BTreeSet<_> = rows.iter().map(|row| split_schema(&row.table).0).collect();

@@ -38,6 +38,9 @@ pub struct CommittedRow {
     pub fingerprint: Option<i64>,
     #[serde(skip_serializing)]
     pub session: i32,
+    /// Whether the table is in optional mode, and the write has had no token to check.
+    #[serde(skip_serializing)]
+    pub lacks_token: bool,
     #[serde(skip_serializing)]
     old_version: Option<String>,
     #[serde(skip_serializing)]

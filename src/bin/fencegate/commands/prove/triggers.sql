@@ -113,6 +113,9 @@ begin
         -- A part of a statement could look harmless although the whole is not.
         'statement', case when octet_length(statement) <= 3000 then statement else '' end,
         'scans', scans,
+        -- The arguments are those of sql/protections/trigger_arguments.sql.
+        'lacks_token', coalesce(current_setting('fencegate.token', true), '') = '' and exists (
+            select from pg_trigger t where t.tgrelid = tg_relid and t.tgargs = E'any\\000\\000optional\\000'),
         'columns', (
             select coalesce(jsonb_object_agg(c.name, array[left(c.before, 60), left(c.after, 60)]), '{}')
               from (select k.name, old_row ->> k.name as before, new_row ->> k.name as after

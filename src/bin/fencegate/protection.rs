@@ -1,0 +1,45 @@
+//! What `protect` and `run` share when they change the protection of tables.
+
+use std::time::Duration;
+
+use fencegate::{
+    DatabaseError,
+    internal::{
+        database::postgres::{self, PrimaryPool},
+        lease::OuterLeases,
+    },
+};
+use sqlx::{Postgres, Transaction, postgres::types::Oid};
+
+const SETTINGS: &str = "
+    select set_config('lock_timeout', $1, true),
+           set_config('fencegate.token',
+                      concat_ws(' ', nullif($2, ''), current_setting('fencegate.token', true)), true)";
+
+/// Begins a transaction that has the tokens of these leases, which a protected schema needs.
+pub async fn begin(
+    pool: &PrimaryPool,
+    lock_timeout: Duration,
+    leases: &OuterLeases,
+) -> Result<Transaction<'static, Postgres>, DatabaseError> {
+    let mut transaction = postgres::begin(pool).await?;
+    let timeout = lock_timeout.as_millis().clamp(1, i32::MAX as u128);
+    let settings = sqlx::query(SETTINGS).bind(format!("{timeout}ms"));
+    settings
+        .bind(leases.expose_tokens())
+        .execute(&mut *transaction)
+        .await?;
+    Ok(transaction)
+}
+
+/// Gives a table optional mode, and commits. Returns `false` if the table has got another protection, or an
+/// exemption, since it was listed. It leaves the warning about takeovers to the caller.
+pub async fn make_optional(mut transaction: Transaction<'_, Postgres>, table: Oid) -> sqlx::Result<bool> {
+    let call = "select fencegate.make_optional($1::oid) from set_config('fencegate.has_warned', 'on', true)";
+    let is_optional = sqlx::query_scalar(call)
+        .bind(table)
+        .fetch_one(&mut *transaction)
+        .await?;
+    transaction.commit().await?;
+    Ok(is_optional)
+}

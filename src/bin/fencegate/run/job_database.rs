@@ -1,0 +1,261 @@
+//! The checks that an unchanged job is fenced.
+//!
+//! A table in optional mode accepts a write without a token, so it cannot tell if the token has been dropped
+//! on the way. `run` therefore refuses to start where it can see a cause in advance: a connection pooler, or
+//! a table without protection. After the command, it reports a token that has never arrived.
+//!
+//! The job probably connects with `DATABASE_URL`, so the checks use that URL, even if the locks are
+//! elsewhere.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use fencegate::{
+    FenceName, Token,
+    internal::{
+        database::postgres::{self, PoolSize, PrimaryPool},
+        lease::OuterLeases,
+        url_scheme,
+    },
+};
+use sqlx::Row;
+
+use super::{token_variables::OptionalTables, unfenced_tables::TableRepair};
+use crate::{backend::Backend, error_messages::describe, output::note, settings::read_text_variable};
+
+/// How long a `DATABASE_URL` other than the store's may delay the command. The job may not even use it.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long `run` tries again to protect a table that other transactions use, before it refuses to start.
+const BUSY_TABLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// It reads only catalogs, because the job's role needs no grant, and its database may lack fencegate. The
+/// trigger's arguments are those of `sql/protections/trigger_arguments.sql`.
+const LOGIN_QUERY: &str = r"
+    select current_user::text as role, has_schema_privilege(to_regnamespace('fencegate'), 'usage') as may_use,
+           exists (select from pg_trigger t
+                    where t.tgname ^@ 'fencegate_' and t.tgargs = 'any\000\000optional\000')
+               as has_optional_tables";
+
+const EXPLICIT_TOKEN_ADVICE: &str = "If the command passes FENCING_TOKEN itself, or needs no token, add \
+    --explicit-token. That leaves an unchanged job unfenced: see docs/unchanged-job.md";
+
+#[derive(Clone)]
+pub struct JobDatabase {
+    fence: FenceName,
+    token: Token,
+    leases: OuterLeases,
+    ttl: Duration,
+    is_behind_gateway: bool,
+    /// A pool whose role may call fencegate's functions.
+    pool: Option<PrimaryPool>,
+    /// The job's role, if it may differ from that of the pool.
+    role: Option<String>,
+    tables: OptionalTables,
+}
+
+/// What a connection with the job's own URL has shown.
+struct JobLogin {
+    pool: PrimaryPool,
+    role: String,
+    /// Whether the role may use fencegate's schema, or `None` if there is no such schema.
+    may_use: Option<bool>,
+    has_optional_tables: bool,
+}
+
+/// The result of `fencegate.watch_job`.
+struct WatchedJob {
+    has_protections: bool,
+    tables: OptionalTables,
+}
+
+impl JobDatabase {
+    pub fn new(
+        backend: &Backend,
+        fence: &FenceName,
+        token: &Token,
+        leases: &OuterLeases,
+        ttl: Duration,
+    ) -> Self {
+        Self {
+            fence: fence.clone(),
+            token: token.clone(),
+            leases: leases.clone(),
+            ttl,
+            is_behind_gateway: matches!(backend, Backend::Gateway(_)),
+            pool: match backend {
+                Backend::Gateway(_) => None,
+                Backend::Servers { locks, .. } => locks.fences().postgres_pool().cloned(),
+            },
+            role: None,
+            tables: OptionalTables::Absent,
+        }
+    }
+
+    /// Protects the tables that should be in optional mode. Fails if the job would not be fenced.
+    pub async fn check_before_command(&mut self, store_url: Option<&str>) -> anyhow::Result<OptionalTables> {
+        let job_url = read_text_variable("DATABASE_URL")
+            .filter(|url| url_scheme::strip_postgres(url).is_some() || url_scheme::is_keyword_string(url))
+            .filter(|url| self.is_behind_gateway || Some(url.as_str()) != store_url);
+        match job_url {
+            None if self.pool.is_none() && self.is_behind_gateway => self.tables = OptionalTables::Unknown,
+            None => self.check(self.pool.clone().as_ref()).await?,
+            Some(url) => match JobLogin::open(&url).await {
+                Ok(login) => {
+                    let checked = self.check_as(&login).await;
+                    // The job may need this connection.
+                    if let Ok(connection) = postgres::acquire(&login.pool).await {
+                        let _ = connection.close().await;
+                    }
+                    checked?;
+                }
+                Err(error) if self.is_behind_gateway => {
+                    let cause = describe(&error);
+                    note(&format!(
+                        "cannot check that the job's tables are protected: DATABASE_URL: {cause}"
+                    ));
+                    self.tables = OptionalTables::Unknown;
+                }
+                // The token is valid only in the store's database, so that has the tables that matter.
+                Err(_) => self.check(None).await?,
+            },
+        }
+        Ok(self.tables)
+    }
+
+    async fn check_as(&mut self, login: &JobLogin) -> anyhow::Result<()> {
+        match login.may_use {
+            None => return self.check(None).await,
+            Some(true) => self.pool = Some(login.pool.clone()),
+            Some(false) if self.pool.is_some() => self.role = Some(login.role.clone()),
+            Some(false) if login.has_optional_tables => {
+                reject_pooler(&login.pool)?;
+                self.tables = OptionalTables::Present { awaits_token: false };
+                note(&format!(
+                    "cannot check that the job's tables are protected, or that its token arrives: the role \
+                     {} may not use fencegate. Grant it usage on the schema fencegate",
+                    login.role
+                ));
+            }
+            Some(false) => {}
+        }
+        self.check(Some(&login.pool)).await
+    }
+
+    /// `job_pool` has the URL with which the job connects, if that is known.
+    async fn check(&mut self, job_pool: Option<&PrimaryPool>) -> anyhow::Result<()> {
+        let Some(pool) = &self.pool else {
+            return Ok(());
+        };
+        let watched = self.watch(pool).await?;
+        self.tables = watched.tables;
+        if let Some(job_pool) = job_pool.filter(|_| watched.tables != OptionalTables::Absent) {
+            reject_pooler(job_pool)?;
+        }
+        if watched.has_protections
+            && let Some(problem) = self.repair(pool).run(BUSY_TABLE_TIMEOUT).await?
+        {
+            bail!("the command was not started, because {problem}\n{EXPLICIT_TOKEN_ADVICE}");
+        }
+        Ok(())
+    }
+
+    /// Protects the tables that the command has created, and reports a token that has never arrived. Nothing
+    /// here fails the run, because its work has committed.
+    pub async fn check_after_success(&self) {
+        let (Some(pool), OptionalTables::Present { awaits_token }) = (&self.pool, self.tables) else {
+            return;
+        };
+        let checks = async {
+            if let Some(problem) = self.repair(pool).run(Duration::ZERO).await? {
+                note(&format!("the command has succeeded, but {problem}"));
+            }
+            if awaits_token && self.watch(pool).await?.tables == self.tables {
+                note(&format!(
+                    "no write to a protected table has ever carried the token of {}, so tables in optional \
+                     mode may accept this job's stale writes. If it has written to one, its driver, a pooler \
+                     or sudo has dropped the token: see docs/unchanged-job.md. If it passes FENCING_TOKEN \
+                     itself, or needs no token, add --explicit-token",
+                    self.fence
+                ));
+            }
+            anyhow::Ok(())
+        };
+        if let Err(error) = checks.await {
+            let cause = describe(&error);
+            note(&format!(
+                "the command has succeeded, but its new tables may be unprotected: {cause}"
+            ));
+        }
+    }
+
+    /// Returns whether a session with the job's token is known to be open.
+    pub async fn has_sessions(&self) -> bool {
+        let Some(pool) = &self.pool else {
+            return false;
+        };
+        let query = || sqlx::query("select where fencegate.has_sessions($1)").bind(self.token.expose());
+        postgres::rows(pool, query)
+            .await
+            .is_ok_and(|rows| !rows.is_empty())
+    }
+
+    async fn watch(&self, pool: &PrimaryPool) -> anyhow::Result<WatchedJob> {
+        let query = || {
+            sqlx::query("select * from fencegate.watch_job($1, $2)")
+                .bind(self.fence.as_str())
+                .bind(self.token.expose())
+        };
+        let row = postgres::run_alone(pool, query).await?;
+        let tables = if row.try_get("has_optional_tables")? {
+            OptionalTables::Present {
+                awaits_token: row.try_get::<Option<bool>, _>("has_arrived")? == Some(false),
+            }
+        } else {
+            OptionalTables::Absent
+        };
+        Ok(WatchedJob {
+            has_protections: row.try_get("has_protections")?,
+            tables,
+        })
+    }
+
+    fn repair<'a>(&'a self, pool: &'a PrimaryPool) -> TableRepair<'a> {
+        TableRepair {
+            pool,
+            fence: &self.fence,
+            leases: &self.leases,
+            role: self.role.as_deref(),
+            ttl: self.ttl,
+        }
+    }
+}
+
+impl JobLogin {
+    async fn open(url: &str) -> anyhow::Result<Self> {
+        let pool = postgres::connect(url, &PoolSize::of(1))?;
+        let rows = postgres::rows(&pool, || sqlx::query(LOGIN_QUERY));
+        let rows = tokio::time::timeout(LOGIN_TIMEOUT, rows)
+            .await
+            .context("no response")??;
+        let row = rows.first().context("no row")?;
+        Ok(Self {
+            role: row.try_get("role")?,
+            may_use: row.try_get("may_use")?,
+            has_optional_tables: row.try_get("has_optional_tables")?,
+            pool,
+        })
+    }
+}
+
+/// The pool must have connected already.
+fn reject_pooler(pool: &PrimaryPool) -> anyhow::Result<()> {
+    if pool.is_pooled() {
+        bail!(
+            "the command was not started, because the database's URL leads to a connection pooler. The token \
+             would not get past it, so tables in optional mode would accept stale writes. Set DATABASE_URL \
+             to a direct connection to Postgres.\n{EXPLICIT_TOKEN_ADVICE}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,119 @@
+//! The variables that carry the token to Postgres for a program that does not know fencegate.
+//!
+//! | variable | contents | read by |
+//! | --- | --- | --- |
+//! | `PGOPTIONS` | all tokens | most drivers, unless the program has `options` of its own |
+//! | `PGAPPNAME` | the hash of the innermost token, for optional mode | most drivers, and postgres.js |
+//! | `JAVA_TOOL_OPTIONS` | a folder with both, as the defaults of pgjdbc | Java |
+
+use std::{ffi::OsString, io, os::unix::fs::PermissionsExt, path::Path};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use fencegate::{Token, internal::lease::OuterLeases};
+use tempfile::TempDir;
+use tokio::process::Command;
+
+use crate::environment;
+
+/// `sql/arrivals/login_hash.sql` reads a name with this prefix.
+const NAME_PREFIX: &str = "fencegate:";
+
+/// Whether the command's database has tables in optional mode.
+#[derive(Clone, Copy, PartialEq)]
+#[cfg_attr(not(feature = "postgres"), expect(dead_code))]
+pub enum OptionalTables {
+    Absent,
+    /// `run` has no connection to the database, for example because it knows only a gateway.
+    Unknown,
+    Present {
+        /// Whether no write has carried a token of this fence yet, so that the first one must be recorded.
+        awaits_token: bool,
+    },
+}
+
+/// Sets the variables. Returns the folder for Java, which must exist for as long as the command runs.
+pub fn set(
+    command: &mut Command,
+    token: &Token,
+    leases: &OuterLeases,
+    tables: OptionalTables,
+) -> Option<TempDir> {
+    let mut options = format!(
+        "-c fencegate.token={}",
+        leases.expose_tokens().replace(' ', "\\ ")
+    );
+    if tables == (OptionalTables::Present { awaits_token: true }) {
+        options += " -c fencegate.arrival=pending";
+    }
+    command.env(
+        "PGOPTIONS",
+        join(environment::original("PGOPTIONS"), Some(options.clone().into())),
+    );
+    if tables == OptionalTables::Absent {
+        return None;
+    }
+
+    let name = format!("{NAME_PREFIX}{}", STANDARD.encode(token.digest().hash));
+    let present_name = environment::original("PGAPPNAME").unwrap_or_default();
+    if present_name.is_empty() || present_name.to_string_lossy().starts_with(NAME_PREFIX) {
+        command.env("PGAPPNAME", &name);
+    }
+
+    // A pooler would reject the options, so Java gets them only if `run` has been able to check for one.
+    let options = (tables != OptionalTables::Unknown).then_some(options.as_str());
+    // A machine without a writable folder must still run other jobs. `run` reports a token that never
+    // arrives.
+    let folder = write_pgjdbc_defaults(&name, options)
+        .inspect_err(|error| tracing::info!(%error, "no folder for the token of a Java program"))
+        .ok()?;
+    // The first folder wins, and a later one may be that of an outer `run`.
+    let java_options = join(
+        Some(class_path_option(folder.path())),
+        environment::original("JAVA_TOOL_OPTIONS"),
+    );
+    command.env("JAVA_TOOL_OPTIONS", java_options);
+    Some(folder)
+}
+
+fn join(first: Option<OsString>, second: Option<OsString>) -> OsString {
+    let parts: Vec<_> = [first, second]
+        .into_iter()
+        .flatten()
+        .filter(|part| !part.is_empty())
+        .collect();
+    parts.join(" ".as_ref())
+}
+
+/// Creates a folder that only this user can read, with the resource from which pgjdbc takes its defaults.
+fn write_pgjdbc_defaults(name: &str, options: Option<&str>) -> io::Result<TempDir> {
+    let private = std::fs::Permissions::from_mode(0o700);
+    let folder = tempfile::Builder::new()
+        .prefix("fencegate-run-")
+        .permissions(private)
+        .tempdir()?;
+    // Without a minimum version, pgjdbc sets the name only after the login.
+    let mut properties = format!("ApplicationName={name}\nassumeMinServerVersion=9.0\n");
+    if let Some(options) = options {
+        properties += &format!("options={}\n", options.replace('\\', "\\\\"));
+    }
+    let package = folder.path().join("org/postgresql");
+    std::fs::create_dir_all(&package)?;
+    std::fs::write(package.join("driverconfig.properties"), properties)?;
+    Ok(folder)
+}
+
+/// Every class loader finds the resources on the boot class path, even that of a nested jar.
+fn class_path_option(folder: &Path) -> OsString {
+    // Java splits the variable at white space outside quotes.
+    let quote = if folder.to_string_lossy().contains([' ', '\t', '\'']) {
+        "\""
+    } else {
+        ""
+    };
+    OsString::from_iter([
+        quote.as_ref(),
+        "-Xbootclasspath/a:".as_ref(),
+        folder.as_os_str(),
+        quote.as_ref(),
+    ])
+}
