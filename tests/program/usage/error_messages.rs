@@ -11,7 +11,7 @@ use crate::{
 
 #[test]
 fn error_names_the_mistake_and_what_to_write() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::with_sqlite();
     for (arguments, status, expected) in [
         ("sevre", 2, "'serve'"),
         ("lease aquire a", 2, "'acquire'"),
@@ -43,7 +43,7 @@ fn error_names_the_mistake_and_what_to_write() {
         ("run a --ttl ten -- true", 2, "expected a duration such as 10s"),
         ("lease acquire a --ttl=-1s", 2, "--ttl"),
         (
-            "lease acquire a --ttl=1ms --store sqlite:locks.db",
+            "lease acquire a --ttl=1ms",
             1,
             "the TTL must be from 100ms to 24h",
         ),

@@ -137,7 +137,7 @@ async fn scheduled_time_is_repeated_until_a_run_has_succeeded_also_with_etcd() {
             note.contains("far in the future") && note.ends_with("\nran\n"),
             "{note}"
         );
-        let note = run("2026-12-27");
+        let note = terminal.fail(1, "fencegate run nightly --once-for 2026-12-27 -- true");
         assert!(note.contains("2099-01-01") && note.contains("force"), "{note}");
     })
     .await;
