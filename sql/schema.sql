@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 80;
+    revision constant int := 81;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -131,8 +131,7 @@ begin
                        ('schedule', 'begun_for', 20261229000000, true),
                        ('scheduled_run', 'fence', 20261230000000, true),
                        ('fenced_session', 'server_start', 20261231000100, false),
-                       ('latest_run', 'exactly_once', 20261231000200, true),
-                       ('exempt_table', 'table_name', 20270105000000, true)
+                       ('latest_run', 'exactly_once', 20261231000200, true)
                ) t (name, own_column, version, needs_key)
           join pg_class c on c.relnamespace = to_regnamespace('fencegate') and c.relname = t.name
           join pg_attribute a on a.attrelid = c.oid and a.attname = t.own_column
@@ -1235,15 +1234,15 @@ end;
 $$;
 $file$)
 ,(20270105000000, 'remember optional schemas',
-  'd443cd03e32b220114c55df0d71d1cd7ef901bfa0acbf14524804b901d9aaed839ded15be86721b9dd331d4e745bb540', $file$
-create table fencegate.optional_schema (
+  '8208026436e091da7130d3f1ed3dfed7b724432affa558d3ca4a4d80e4e7b6f0d145d03b709d20194ec878a6a0a12c08', $file$
+create table if not exists fencegate.optional_schema (
     name name primary key
 );
 
 comment on table fencegate.optional_schema is 'The schemas of `fencegate protect --all-tables`.';
 
 -- By name, so that a row also applies to a table that is created or replaced later.
-create table fencegate.exempt_table (
+create table if not exists fencegate.exempt_table (
     schema_name name not null,
     table_name  name not null,
     primary key (schema_name, table_name)
@@ -1252,15 +1251,15 @@ create table fencegate.exempt_table (
 comment on table fencegate.exempt_table is 'The tables that are left unprotected on purpose.';
 $file$)
 ,(20270105000001, 'record token arrivals',
-  '23a329859a481c97950f706cd2b6f6df7ff376c7573cc0f1fd1779f25f64af1e01cdfdad641a6653c1128fad3c37c9e4', $file$
+  'a1a62f5bd37a5a9f209d6ea6c9e67b7f566a5a9a759b1dc2d234d243b71dcc1cb783942483679ea0f4c61b442f439a83', $file$
 -- It has no unique index, so that no insert waits for another transaction.
-create table fencegate.token_arrival (
+create table if not exists fencegate.token_arrival (
     fence   text collate "C" not null,
     -- Null if a write has carried a token of this fence. Otherwise the token that `run` has passed on.
     awaited bigint
 );
 
-create index token_arrival_fence on fencegate.token_arrival (fence);
+create index if not exists token_arrival_fence on fencegate.token_arrival (fence);
 
 -- Otherwise a publication of all tables would make its deletes fail.
 alter table fencegate.token_arrival replica identity full;
@@ -1292,7 +1291,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 80$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 81$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -1328,11 +1327,11 @@ execute $file$
 -- list.
 create or replace function fencegate.jobs_without_token() returns table (name text)
     language sql stable security definer set search_path = pg_catalog, pg_temp
-begin atomic
+as $$
     select distinct a.fence from fencegate.token_arrival a
       join fencegate.current_token t on t.name = a.fence and t.number = a.awaited
      where not fencegate.has_arrived(a.fence);
-end;
+$$;
 $file$;
 
 -- sql/arrivals/login_hash.sql
@@ -5465,13 +5464,13 @@ execute $file$
 -- table gets no trigger from its parent, although a write to the parent reaches its rows.
 create or replace function fencegate.new_children() returns setof regclass
     language sql stable set search_path = pg_catalog, pg_temp set jit = off rows 2
-begin atomic
+as $$
     select distinct c.oid::regclass
       from pg_inherits i join pg_class c on c.oid = i.inhrelid, fencegate.own_triggers(i.inhparent) t
      where c.relkind = 'r' and not c.relispartition and c.relpersistence <> 't'
        and t.tgargs = (select fencegate.trigger_arguments(null, null, 'optional'))
        and not exists (select from fencegate.own_triggers(c.oid));
-end;
+$$;
 $file$;
 
 -- sql/protections/partition_tree.sql
@@ -5705,7 +5704,7 @@ create or replace function fencegate.unfenced_tables(fence text, writer name)
     returns table (relation oid, name text, problem text, is_optional boolean, is_required boolean,
                    flags text[], schema_fence text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
+as $$
     with lost as materialized (
         select c.oid as id, l.problem, l.remedy ^@ 'call ' as is_outdated, n.nspname, p.fence, p.fence_column,
                p.mode, p.operations
@@ -5751,7 +5750,7 @@ begin atomic
       left join pg_roles r on r.rolname = writer
      -- Children come first, so that the transaction of their parent need not wait for them.
      order by c.relkind = 'r' and c.relhassubclass, n.nspname, c.relname;
-end;
+$$;
 $file$;
 
 -- sql/records/new_version.sql
@@ -8084,6 +8083,9 @@ grant execute on function
     fencegate.jobs_without_token(),
     fencegate.has_sessions(text)
 to public;
+
+-- Otherwise a role that could dump the schema before this table was added would need a new grant.
+grant select on fencegate.token_arrival to public;
 $file$;
 
 -- sql/fences/grants.sql

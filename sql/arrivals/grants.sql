@@ -4,3 +4,6 @@ grant execute on function
     fencegate.jobs_without_token(),
     fencegate.has_sessions(text)
 to public;
+
+-- Otherwise a role that could dump the schema before this table was added would need a new grant.
+grant select on fencegate.token_arrival to public;

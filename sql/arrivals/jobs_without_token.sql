@@ -3,8 +3,8 @@
 -- list.
 create or replace function fencegate.jobs_without_token() returns table (name text)
     language sql stable security definer set search_path = pg_catalog, pg_temp
-begin atomic
+as $$
     select distinct a.fence from fencegate.token_arrival a
       join fencegate.current_token t on t.name = a.fence and t.number = a.awaited
      where not fencegate.has_arrived(a.fence);
-end;
+$$;

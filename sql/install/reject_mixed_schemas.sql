@@ -31,8 +31,7 @@ begin
                        ('schedule', 'begun_for', 20261229000000, true),
                        ('scheduled_run', 'fence', 20261230000000, true),
                        ('fenced_session', 'server_start', 20261231000100, false),
-                       ('latest_run', 'exactly_once', 20261231000200, true),
-                       ('exempt_table', 'table_name', 20270105000000, true)
+                       ('latest_run', 'exactly_once', 20261231000200, true)
                ) t (name, own_column, version, needs_key)
           join pg_class c on c.relnamespace = to_regnamespace('fencegate') and c.relname = t.name
           join pg_attribute a on a.attrelid = c.oid and a.attname = t.own_column

@@ -15,7 +15,7 @@ create or replace function fencegate.unfenced_tables(fence text, writer name)
     returns table (relation oid, name text, problem text, is_optional boolean, is_required boolean,
                    flags text[], schema_fence text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
+as $$
     with lost as materialized (
         select c.oid as id, l.problem, l.remedy ^@ 'call ' as is_outdated, n.nspname, p.fence, p.fence_column,
                p.mode, p.operations
@@ -61,4 +61,4 @@ begin atomic
       left join pg_roles r on r.rolname = writer
      -- Children come first, so that the transaction of their parent need not wait for them.
      order by c.relkind = 'r' and c.relhassubclass, n.nspname, c.relname;
-end;
+$$;

@@ -1,6 +1,6 @@
 //! Restores of dumps, as docs/operations.md describes them.
 
-use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8, V0_1_9, V0_1_10, V0_1_11};
+use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14};
 use crate::{
     support::{Postgres, Session, postgres},
     terminal::Terminal,
@@ -85,10 +85,10 @@ async fn clean_restore_of_each_release_is_named() {
     }
 }
 
-/// No table has been added since these releases, and no function renamed.
+/// No newer object keeps `pg_restore` from dropping those of these releases.
 #[tokio::test]
 async fn clean_restore_that_leaves_no_mix_is_migrated() {
-    for baseline in [V0_1_8, V0_1_9, V0_1_10, V0_1_11] {
+    for baseline in [V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14] {
         let (_server, mut session, terminal) = restore_after_upgrade(baseline, "").await;
         terminal.run(&format!("fencegate migrate && fencegate doctor && {NEW_JOB}"));
         assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
