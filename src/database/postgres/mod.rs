@@ -31,6 +31,7 @@ pub(crate) use self::{
     pg_session::PgSession,
     pool_shares::PoolShares,
     primary_pool::connect_with,
+    session_setup::DIRECT_SESSION_SETTINGS,
     sqlx_gaps::{
         replication_warning::replicated,
         time_types::{Timestamp, whole_microseconds},

@@ -40,11 +40,13 @@ pub(super) async fn waits_for_standby(connection: &mut PgConnection) -> Result<b
     row.try_get("waits_for_standby")
 }
 
-/// Has the server detect within a minute that this machine is gone.
-const KEEPALIVES: &str = "
+/// The settings of a session that no pooler shares. With the keepalives, the server detects within a minute
+/// that this machine is gone. Run it again after `reset all`.
+pub(crate) const DIRECT_SESSION_SETTINGS: &str = "
     select set_config('tcp_user_timeout', '30s', false), set_config('tcp_keepalives_idle', '30', false),
            set_config('tcp_keepalives_count', '3', false),
-           set_config('tcp_keepalives_interval', '10', false)";
+           set_config('tcp_keepalives_interval', '10', false),
+           set_config('application_name', 'fencegate', false)";
 
 /// Rejects standbys and unsupported servers, which would give wrong results. Detects a pooler, and enables
 /// TCP keepalives if the connection has a session of its own.
@@ -86,7 +88,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
     }
     let pooler = pooler::detect(connection).await?;
     if pooler == Pooler::Absent {
-        sqlx::raw_sql(KEEPALIVES).execute(connection).await?;
+        sqlx::raw_sql(DIRECT_SESSION_SETTINGS).execute(connection).await?;
     }
     Ok(SessionFacts {
         pooler,
