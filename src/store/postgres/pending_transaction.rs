@@ -147,7 +147,7 @@ impl<'a> PendingTransaction<'a> {
         if is_single_statement {
             session.begin_if_pooled().await?;
         } else {
-            Box::pin(self.begin(session)).await?;
+            Box::pin(self.begin(session, definitions)).await?;
         }
         let mut written = Vec::new();
         if has_records {
@@ -203,7 +203,7 @@ impl<'a> PendingTransaction<'a> {
     }
 
     /// Begins a transaction, and claims the key in the same round trip.
-    async fn begin(&self, session: &mut RequestSession) -> Result<(), StoreError> {
+    async fn begin(&self, session: &mut RequestSession, definitions: &Definitions) -> Result<(), StoreError> {
         // The user's tables and functions get the role's default isolation level. Records are protected by
         // row locks, so read committed is enough for them.
         let begin = if self.transaction.has_rows() {
@@ -220,7 +220,13 @@ impl<'a> PendingTransaction<'a> {
         if let [Operation::Bulk(_)] = self.transaction.operations[..] {
             statements.extend(rows::BEGIN_BULK);
         }
-        let begun = session.begin(begin, &statements).await;
+        let begun = if definitions.has_functions() {
+            session
+                .begin_calls(&definitions.setting_names(), &statements)
+                .await
+        } else {
+            session.begin(begin, &statements).await
+        };
         begun.map_err(|error| match classify_own(error) {
             // The claim has a short lock timeout, which a schema upgrade can exceed. Report a conflict, so
             // that the runner retries. Before that retry, the lookup of a stored response waits until the

@@ -24,6 +24,7 @@ mod round_trips;
 mod served_tables;
 #[cfg(target_os = "linux")]
 mod server_languages;
+mod session_reset;
 mod store_connections;
 mod table_rules;
 mod transaction_calls;

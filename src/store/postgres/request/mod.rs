@@ -7,4 +7,5 @@ mod prepared_lists;
 pub(super) mod request_session;
 pub(super) mod runner;
 mod session_marker;
+mod session_reset;
 pub(super) mod statement;

@@ -1,5 +1,5 @@
 //! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
-//! changed, and stores the response under the idempotency key.
+//! changed, stores the response under the idempotency key, and resets the session after a call.
 
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
@@ -29,9 +29,15 @@ impl RowWriter<'_> {
             Box::pin(self.reread_if_possible(written)).await?;
         }
         let last = self.last_statement(key, written).await?;
-        let fires_triggers = last.is_some() || self.written_bulk.is_some();
+        let reset = if self.definitions.has_functions() {
+            self.session.reset_statements()
+        } else {
+            Vec::new()
+        };
+        // Deferred triggers need the settings and the temporary tables that the reset removes.
+        let fires_triggers = last.is_some() || self.written_bulk.is_some() || !reset.is_empty();
         let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
-        statements.extend(last.as_deref());
+        statements.extend(last.iter().chain(&reset).map(String::as_str));
         match self.session.commit(&statements).await {
             Ok(_) if self.rereads.is_empty() => Ok(()),
             Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),

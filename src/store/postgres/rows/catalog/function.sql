@@ -19,6 +19,31 @@ with recursive spelling (parts, place) as (
            unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]), p.proargnames, p.proargmodes)
                with ordinality a (type, name, mode, place)
      where coalesce(a.mode, 'i') in ('i', 'b', 'v')
+), reached (source) as (
+    -- The bodies of the function, and of the user's functions that these may call. Printing a parsed body
+    -- locks its tables, so only those are printed that call `set_config`, whose OID is 2078.
+    select prosrc || ' ' || proname || '(' collate "C" from candidate
+     union
+    select unnest(array(
+               select case when p.prosqlbody::text ~ ':funcid 2078 ' then pg_get_function_sqlbody(p.oid)
+                           else p.prosrc end
+                 from pg_proc p
+                where p.proname = any (array(select unnest(array[called[1], lower(called[1])])::name
+                                               from regexp_matches(source, '(\w+)"?\s*\(', 'g') called))
+                  and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace)))
+      from reached
+), known_setting as (
+    select name, context from pg_settings
+), changeable_setting (name) as (
+    select name from known_setting
+     where (context = 'user' or context = 'superuser' and current_setting('is_superuser')::bool)
+       and name not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
+     union all
+    -- Postgres does not list custom settings, such as app.tenant.
+    (select lower(custom[1]) collate "default"
+       from regexp_matches((select string_agg(source, ' ') from reached),
+                           '(?:\mset\s+(?:session\s+)?|set_config\s*\(\s*''+)"?(\w+(?:\.\w+)+)', 'gi') custom
+     except select name from known_setting)
 ), root_type (oid) as (
     select type from argument
 ), description as (
@@ -31,6 +56,7 @@ with recursive spelling (parts, place) as (
             and not exists (select from argument a join pg_type t on t.oid = a.type
                              where a.function = p.oid and t.typtype = 'p'),
         'returns', case when p.proretset then 'set' when p.prorettype = 'void'::regtype then 'nothing' else 'value' end,
+        'setting_names', quote_literal(array(select name from changeable_setting order by name)),
         'arguments', array(select json_build_object(
                                   'name', coalesce(a.name, ''), 'identifier', quote_ident(coalesce(a.name, '')),
                                   'type_oid', a.type::int8, 'is_variadic', a.mode is not distinct from 'v',

@@ -53,6 +53,18 @@ impl Definitions {
         &self.functions[&function.name]
     }
 
+    pub(in crate::store::postgres) fn has_functions(&self) -> bool {
+        !self.functions.is_empty()
+    }
+
+    /// Returns [`FunctionDefinition::setting_names`] of each function.
+    pub(in crate::store::postgres) fn setting_names(&self) -> Vec<&str> {
+        self.functions
+            .values()
+            .map(|function| &*function.setting_names)
+            .collect()
+    }
+
     /// Returns whether the write of one row of this table can check all of its effects in the same statement.
     pub(in crate::store::postgres) fn is_self_contained(&self, table: &Table) -> bool {
         let table = self.table(table);

@@ -1,0 +1,159 @@
+//! A call leaves nothing in its session for the next tenant, and removes nothing that was there before.
+
+use std::sync::Arc;
+
+use fencegate::internal::gateway::Config;
+use serde_json::{Value, json};
+
+use super::serve;
+use crate::support::{Backend, PgBouncer, Session, gateway::HttpClient};
+
+/// `probe` describes its session. `litter` changes all of that, and its deferred trigger needs the changes.
+const FUNCTIONS: &str = "
+    create table note (text text);
+    create table seen (tenant text, amount int);
+    create function probe(tenant text) returns jsonb language sql as $$
+        select jsonb_build_object(
+            'process', pg_backend_pid(), 'user', current_user, 'table', to_regclass('pg_temp.report'),
+            'cursors', array(select name from pg_cursors where is_holdable), 'text', 'Gr' || chr(246) || 'n',
+            'tenant', coalesce(current_setting('app.tenant', true), ''),
+            'region', coalesce(current_setting('app.region', true), ''),
+            'settings', (select jsonb_object_agg(name, setting) from pg_settings where name !~ '^plpgsql')) $$;
+    create function set_tenant(tenant text) returns text return set_config('app.tenant', tenant, false);
+    create function litter(tenant text) returns void language plpgsql as $$ begin
+        perform set_tenant(tenant);
+        create temporary table report as select 777 as amount;
+        execute 'declare amounts cursor with hold for table report';
+        insert into note values ('late');
+        set app.region = 'tokyo';
+        set search_path = tokyo, public;
+        set timezone = 'Asia/Tokyo';
+        set statement_timeout = '3h';
+        set application_name = 'tokyo';
+        set synchronous_commit = off;
+        set role tokyo;
+    end $$;
+    create function late() returns trigger language plpgsql as $$ begin
+        insert into seen select current_setting('app.tenant'), amount from report;
+        return null;
+    end $$;
+    create constraint trigger late after insert on note initially deferred
+        for each row execute function late();
+    create function tidy(tenant text) returns void language plpgsql as 'begin reset all; end';";
+
+const ROLES: &str = "
+    create role tokyo superuser; create role owner superuser;
+    create role gateway login noinherit in role owner, tokyo";
+
+async fn gateway(url: &str, functions: &[&str]) -> HttpClient {
+    let function = |name| Arc::new(format!("{name}:fence-argument=tenant").parse().unwrap());
+    let mut config = Config::default();
+    config.functions = functions.iter().map(function).collect();
+    serve(url, &[], config).await
+}
+
+async fn call(client: &HttpClient, tenant: &str, token: &str, function: &str, status: u16) -> Value {
+    let request = client.request("POST", &format!("/v1/fences/{tenant}/functions/{function}"));
+    let response = request.token(token).await.expect(status);
+    if status == 204 {
+        Value::Null
+    } else {
+        response.json()
+    }
+}
+
+/// Checks that London finds the same session before and after Tokyo's call, and returns its description.
+async fn assert_call_leaves_no_trace(url: &str, sql: &mut Session) -> Value {
+    let client = gateway(url, &["probe", "litter", "tidy"]).await;
+    let tokyo = client.acquire_for("tokyo", "1h").await;
+    let london = client.acquire_for("london", "1h").await;
+    let before = call(&client, "london", &london, "probe", 200).await;
+    call(&client, "tokyo", &tokyo, "litter", 204).await;
+    assert_eq!(call(&client, "london", &london, "probe", 200).await, before);
+    assert_eq!(sql.text("select seen::text from seen").await, "(tokyo,777)");
+    call(&client, "tokyo", &tokyo, "tidy", 204).await;
+    before
+}
+
+#[tokio::test]
+async fn direct_session_keeps_its_role_and_the_settings_of_the_gateway() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    let settings = "alter role gateway set role = owner; alter role gateway set timezone = 'America/Lima'";
+    sql.must(&format!("{FUNCTIONS} {ROLES}; {settings}")).await;
+    let session = assert_call_leaves_no_trace(&backend.url.replace("postgres@", "gateway@"), &mut sql).await;
+    assert_eq!(session["user"], "owner");
+    assert_eq!(session["settings"]["TimeZone"], "America/Lima");
+    assert_eq!(session["settings"]["application_name"], "fencegate");
+}
+
+#[tokio::test]
+async fn pooled_session_keeps_its_encoding_and_the_settings_of_connect_query() {
+    let backend = Backend::postgres().await;
+    let server = backend.postgres.as_ref().unwrap();
+    let mut admin = backend.session().await;
+    admin.must(ROLES).await;
+    admin
+        .must("create database app template template0 locale 'C' encoding 'LATIN1'")
+        .await;
+    let mut sql = Session::open(&server.url_of("app")).await;
+    sql.must(include_str!("../../../sql/schema.sql")).await;
+    sql.must(FUNCTIONS).await;
+    let startup = "user=gateway dbname=app \
+        connect_query='set role owner; set statement_timeout = 777777; set app.region = europe'";
+    let pooler = PgBouncer::start_with_startup(server, 1, startup).await;
+    let session = assert_call_leaves_no_trace(&pooler.url(), &mut sql).await;
+    let kept = json!([session["user"], session["region"], session["text"]]);
+    assert_eq!(kept, json!(["owner", "europe", "Grön"]));
+    assert_eq!(session["settings"]["statement_timeout"], "777777");
+}
+
+#[tokio::test]
+async fn pooled_session_keeps_a_custom_setting_that_no_function_names() {
+    let backend = Backend::postgres().await;
+    backend.session().await.must(FUNCTIONS).await;
+    let startup = "connect_query='set app.region = europe'";
+    let pooler = PgBouncer::start_with_startup(backend.postgres.as_ref().unwrap(), 1, startup).await;
+    let client = gateway(&pooler.url(), &["probe"]).await;
+    let token = client.acquire_for("london", "1h").await;
+    for _ in 0..2 {
+        assert_eq!(
+            call(&client, "london", &token, "probe", 200).await["region"],
+            "europe"
+        );
+    }
+}
+
+/// A commit waits for a standby only at the level `on` or above, and this standby does not exist.
+#[tokio::test]
+async fn commit_is_durable_after_the_reset() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    let create = "
+        alter database postgres set synchronous_commit = off; set synchronous_commit = off;
+        create function idle(tenant text) returns int return 1";
+    sql.must(create).await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 4).await;
+    for (tenant, url) in [("direct", &backend.url), ("pooled", &pooler.url())] {
+        let client = gateway(url, &["idle"]).await;
+        let token = client.acquire_for(tenant, "1h").await;
+        set_standby(&mut sql, "absent").await;
+        let request = client.request("POST", &format!("/v1/fences/{tenant}/functions/idle"));
+        let response = tokio::spawn(request.token(&token).into_future());
+        let waits = "select count(*) > 0 from pg_stat_activity
+                      where wait_event = 'SyncRep' and query like '%discard temp%'";
+        sql.until(waits).await;
+        set_standby(&mut sql, "").await;
+        response.await.unwrap().expect(200);
+    }
+}
+
+async fn set_standby(sql: &mut Session, name: &str) {
+    sql.must(&format!("alter system set synchronous_standby_names = '{name}'"))
+        .await;
+    sql.must("select pg_reload_conf()").await;
+    sql.until(&format!(
+        "select current_setting('synchronous_standby_names') = '{name}'"
+    ))
+    .await;
+}
