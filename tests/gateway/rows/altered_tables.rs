@@ -112,6 +112,30 @@ async fn every_write_succeeds_once_after_a_column_is_widened(triggers: &str) {
     }
 }
 
+on_both_paths! { variable_of_the_columns_type_follows_a_widened_column }
+
+async fn variable_of_the_columns_type_follows_a_widened_column(triggers: &str) {
+    let create = "
+        alter table payment add total numeric(10, 2);
+        create function fill() returns trigger language plpgsql as $$
+        declare total payment.total%type := 0.0375;
+        begin new.total := total; return new; end $$;
+        create trigger fill before insert on payment for each row execute function fill()";
+    let mut served = ServedTables::start(&[PAYMENTS, create, triggers], &["payment:fence=billing"]).await;
+    let token = served.client.acquire_for("billing", "1h").await;
+    insert_at_once(&mut served, &token, 100).await;
+    served
+        .sql
+        .must("alter table payment alter total type numeric(12, 4)")
+        .await;
+    // An unknown column makes the gateway read the definition at once.
+    let select = "GET billing/tables/payment?select=unknown -> 422 row-invalid";
+    served.client.exchange([], select).await;
+    insert_at_once(&mut served, &token, 200).await;
+    let totals = "select string_agg(distinct total::text, ' ') from payment where id >= 200";
+    assert_eq!(served.sql.text(totals).await, "0.0375");
+}
+
 /// Returns the process ids of the sessions that have written payments, as an array in SQL.
 async fn writers(served: &mut ServedTables) -> String {
     format!(

@@ -7,6 +7,9 @@
 //! plan. If the retry gets past the error, all older sessions are retired. Otherwise the function fails in
 //! any session, so the others stay, and the retries pause for requests that use the same tables and
 //! functions.
+//!
+//! A variable that is declared with `%type` keeps the old type, and rounds values without an error. So the
+//! sessions are also retired when the catalog shows other types for the columns of a served table.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -50,8 +53,13 @@ impl OutdatedPlans {
             self.failed_at.retain(|_, time| time.elapsed() < PAUSE);
             self.failed_at.insert(names(served), Instant::now());
         } else if is_pause_over(self.retired_before) {
-            self.retired_before = self.retired_before.max(Some(opened_at));
+            self.retire_before(opened_at);
         }
+    }
+
+    /// Retires the sessions that were opened before this time.
+    pub(super) fn retire_before(&mut self, time: Instant) {
+        self.retired_before = self.retired_before.max(Some(time));
     }
 
     /// Returns whether a session that was opened at this time must not serve another request.

@@ -1,6 +1,7 @@
 //! Reads the definitions of the served tables and functions from Postgres' catalog, and caches them briefly.
 
 mod check;
+mod column_types;
 mod fragments;
 mod function;
 mod table;
@@ -16,6 +17,7 @@ use serde::de::DeserializeOwned;
 use sqlx::{Row, types::Json};
 use tokio::time::Instant;
 
+use self::column_types::ColumnTypes;
 pub(super) use self::{
     function::{FunctionDefinition, Returns},
     table::{Column, TableDefinition, UniqueIndex, UniqueIndexKind},
@@ -87,6 +89,7 @@ pub(in crate::store::postgres) struct Catalog {
     writable: OnceLock<Vec<Arc<Table>>>,
     tables: Cache<TableDefinition>,
     functions: Cache<FunctionDefinition>,
+    column_types: Mutex<ColumnTypes>,
 }
 
 impl Catalog {
@@ -97,6 +100,7 @@ impl Catalog {
             writable: OnceLock::new(),
             tables: Cache(Mutex::default()),
             functions: Cache(Mutex::default()),
+            column_types: Mutex::default(),
         }
     }
 
@@ -122,6 +126,11 @@ impl Catalog {
         served: &[Served<'_>],
     ) -> Result<Definitions, StoreError> {
         self.definitions(served, Duration::ZERO).await
+    }
+
+    /// Returns when the catalog last noticed that the columns of a served table have other types.
+    pub(in crate::store::postgres) fn retyped_at(&self) -> Option<Instant> {
+        self.column_types.lock().changed_at
     }
 
     pub(in crate::store::postgres) async fn outline(
@@ -178,6 +187,9 @@ impl Catalog {
             described => described,
         };
         let definition = described.and_then(|(found, types)| Ok(TableDefinition::new(table, found, types)?));
+        if let Ok(definition) = &definition {
+            self.column_types.lock().record(&table.name, definition);
+        }
         self.tables.replace(&table.name, definition)
     }
 
