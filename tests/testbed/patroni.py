@@ -54,7 +54,7 @@ class PatroniCluster(Cluster):
                 "bin_dir": str(Path(program("pg_controldata")).resolve().parent),
                 "pgpass": f"{data}.pgpass",
                 "pg_hba": AUTHENTICATION.strip().splitlines(),
-                "parameters": {"unix_socket_directories": str(self.folder)},
+                "parameters": {"unix_socket_directories": str(self.folder), "log_timezone": "UTC"},
                 "authentication": {"superuser": login, "replication": login},
             },
         }

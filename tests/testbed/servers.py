@@ -189,8 +189,10 @@ class Servers(ExitStack):
             authentication = ["--auth=scram-sha-256", "--pwfile=password"]
         self.run(self._without_root([*initdb, *authentication, "-E", "UTF8", "--no-locale"]))
         address = [f"port = {port}", "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''"]
+        # initdb takes the machine's zone. With any but UTC, a gateway would need --time-zone.
+        zone = "log_timezone = 'UTC'"
         with (data / "postgresql.conf").open("a") as file:
-            print(*address, *settings, sep="\n", file=file)
+            print(*address, zone, *settings, sep="\n", file=file)
         return self.control_postgres(data)
 
     def control_postgres(self, data: Path) -> list[str]:
