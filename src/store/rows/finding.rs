@@ -24,8 +24,6 @@ pub enum FindingEffect {
     FailingRequests,
     /// The role lacks a privilege to write, which may be intended.
     LimitedWrites,
-    /// Writes may use another time zone than those of other clients.
-    OtherTimeZone,
     /// A fence or a prefix looks like a pattern, which may be intended.
     LiteralPattern,
 }

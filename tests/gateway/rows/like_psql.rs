@@ -37,7 +37,7 @@ async fn defaults_use_the_zone_of_the_database_and_responses_use_utc(triggers: &
 }
 
 #[tokio::test]
-async fn time_zone_of_the_server_needs_the_flag_and_is_suggested() {
+async fn time_zone_of_the_server_needs_the_flag() {
     let server = Postgres::builder()
         .set("timezone", "Europe/Berlin")
         .set("log_timezone", "Europe/Berlin");
@@ -53,7 +53,7 @@ async fn time_zone_of_the_server_needs_the_flag_and_is_suggested() {
         (" --time-zone Europe/Berlin --date-style DMY", "Europe/Berlin"),
     ] {
         let line = format!("{serve}{flags}");
-        let (process, client) = program
+        let (_process, client) = program
             .serve(program.command(&line.split(' ').collect::<Vec<_>>()))
             .await;
         let requests = r#"
@@ -68,10 +68,6 @@ async fn time_zone_of_the_server_needs_the_flag_and_is_suggested() {
             "2026-04-03"
         };
         client.exchange([("zone", zone), ("due", due)], requests).await;
-        assert_eq!(
-            process.log().contains("--time-zone Europe/Berlin"),
-            flags.is_empty()
-        );
     }
     let wrong = program.run_line(&format!("{serve} --time-zone Europe/Nowhere"));
     assert!(

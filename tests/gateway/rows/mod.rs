@@ -27,6 +27,7 @@ mod server_languages;
 mod session_reset;
 mod store_connections;
 mod table_rules;
+mod time_zones;
 mod transaction_calls;
 mod values;
 mod whole_numbers;

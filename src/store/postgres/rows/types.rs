@@ -125,6 +125,11 @@ impl Types {
         self.contains(oid, &[Shape::TimestampTz, Shape::TimeTz])
     }
 
+    /// Returns whether a moment has another value of this type in each time zone.
+    pub(super) fn is_local_time(&self, oid: TypeOid) -> bool {
+        self.contains(oid, &[Shape::Date, Shape::TimeTz]) || self.base(oid).name == "time without time zone"
+    }
+
     /// Returns whether a type, or a type that it is made of, has one of these shapes.
     fn contains(&self, oid: TypeOid, shapes: &[Shape]) -> bool {
         match &self.types[&oid].shape {

@@ -30,10 +30,6 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
                 patterns::note_once(report, finding.problem);
                 continue;
             }
-            FindingEffect::OtherTimeZone => (
-                Note,
-                "a gateway without --time-zone may write other times than psql",
-            ),
         };
         let remedy = finding.remedy.as_deref();
         report

@@ -24,7 +24,6 @@ impl Catalog {
         let schema_grants = self.missing_schema_grants(tables).await?;
 
         let mut findings = Vec::new();
-        let mut suspected_time_zone = None;
         let mut fences_and_prefixes = Vec::new();
         for table in tables {
             if let Some(grant) = schema_grants.get(&table.sql_name) {
@@ -42,7 +41,7 @@ impl Catalog {
                         TableFence::Fixed(fence) => fence.as_str().to_owned(),
                         TableFence::Column(source) => source.prefix.clone(),
                     });
-                    suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone);
+                    findings.extend(definition.require_time_zone(table).err().map(ServedFinding::from));
                 }
                 Err(StoreError::Row(error)) => findings.push(error.into()),
                 Err(error) => return Err(error),
@@ -56,20 +55,18 @@ impl Catalog {
             match self.function(function, Duration::ZERO).await {
                 Ok(definition) => {
                     findings.extend(self.check_function_privileges(function, &definition).await?);
-                    suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone)
+                    findings.extend(
+                        definition
+                            .require_time_zone(function)
+                            .err()
+                            .map(ServedFinding::from),
+                    );
                 }
                 Err(StoreError::Row(error)) => findings.push(error.into()),
                 Err(error) => return Err(error),
             }
         }
         findings.extend(self.find_patterns(&fences_and_prefixes).await);
-        findings.extend(suspected_time_zone.map(|zone: String| ServedFinding {
-            effect: FindingEffect::OtherTimeZone,
-            problem: format!("defaults and triggers run in UTC, but the server writes its log in {zone}"),
-            remedy: Some(format!(
-                "if psql uses that zone too, start the gateway with --time-zone {zone}"
-            )),
-        }));
         Ok(findings)
     }
 

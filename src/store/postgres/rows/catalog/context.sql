@@ -62,9 +62,14 @@ select (select json_agg(json) from description) as descriptions,
                select (e.oid, e.enumlabel) from pg_enum e
                 where e.enumtypid = any (array(select oid from used_type)) order by e.oid)), 0),
            'point_groups_money', 1000::money::text like '%1.000%',
-           'suspected_time_zone', case
-               when time_zone is null and current_setting('log_timezone') !~* '^(etc/)?(utc|uct|gmt|universal|zulu)[-+]?0?$'
-               then current_setting('log_timezone') end) as locale,
+           -- The login overrides the server's own time zone, but initdb gives the log the same one. UTC has
+           -- many names, so compare the times of a year. `timezone` would read WET as an abbreviation.
+           'suspected_time_zone', (
+               select zone from current_setting('log_timezone') zone
+                where time_zone is null
+                  and (zone = 'WET' or exists (
+                           select from generate_series(0, 11) month, make_interval(months => month) later
+                            where timezone(zone, now() + later) <> timezone('UTC', now() + later))))) as locale,
        -- Fails if the schema is older than the statements of rows.
        'fencegate.reject_request'::regproc is not null
   from chosen

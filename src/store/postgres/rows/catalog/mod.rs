@@ -27,9 +27,10 @@ use crate::{
     database::{DatabaseError, postgres as database},
     fence::postgres::older_schema,
     store::{
-        Function, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, Table,
+        Function, RowError, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, Table,
         postgres::request::request_session::TimeSettings,
     },
+    text::shell_word,
 };
 
 /// How long a definition is used before it is read again.
@@ -73,6 +74,17 @@ impl Definitions {
         !table.has_late_effects && !table.has_citus
     }
 
+    /// Fails if a write or a call depends on the time zone, and psql probably has another one.
+    pub(in crate::store::postgres) fn require_time_zone(
+        &self,
+        served: &[Served<'_>],
+    ) -> Result<(), RowError> {
+        served.iter().try_for_each(|served| match *served {
+            Served::Table(table) => self.table(table).require_time_zone(table),
+            Served::Function(function) => self.function(function).require_time_zone(function),
+        })
+    }
+
     /// Returns the session's time zone and date style, or `None` if the request uses no table and no
     /// function.
     pub(in crate::store::postgres) fn time_settings(&self) -> Option<&TimeSettings> {
@@ -111,8 +123,7 @@ impl Catalog {
     /// Returns the definitions, from the cache if they are younger than [`DEFINITION_TTL`].
     ///
     /// # Errors
-    /// Returns [`RowError::Unusable`](crate::store::RowError::Unusable) if a table or a function cannot be
-    /// served.
+    /// Returns [`RowError::Unusable`] if a table or a function cannot be served.
     pub(in crate::store::postgres) async fn cached(
         &self,
         served: &[Served<'_>],
@@ -235,6 +246,16 @@ fn internal_object(object: &str) -> String {
         "it belongs to fencegate or to Postgres, or is in their schema. If it is yours, move it with `alter {object} \
          set schema public`. A role named fencegate creates everything in fencegate's schema, until you run \
          `alter role fencegate set search_path = public`"
+    )
+}
+
+/// Returns the message for SQL of the user's that would run in UTC, although the server's log is in `zone`.
+/// The gateway does not adopt that zone, because the server's sessions may have another one.
+fn unknown_time_zone(subject: &str, zone: &str) -> String {
+    format!(
+        "{subject} would run in UTC, but the server writes its log in {zone}, so psql may store other times. \
+         Start the gateway with the zone that `show timezone` prints in psql, such as --time-zone {}",
+        shell_word(zone)
     )
 }
 
