@@ -145,7 +145,7 @@ impl From<RowError> for ApiError {
     fn from(error: RowError) -> Self {
         let problem = match error {
             RowError::Unusable { .. } => {
-                let detail = "the table or function has changed so that it cannot be served: the gateway's log has the remedy";
+                let detail = "the table or function cannot be served: the gateway's log has the remedy";
                 return Self::new(NOT_READY, detail).cause(error);
             }
             RowError::TooLong(_) => {
