@@ -169,3 +169,32 @@ async fn renewal_reaches_etcd_before_any_response() {
     proxy.resume();
     renewal.await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn failed_lookup_of_a_ttl_is_not_taken_for_a_lock_without_expiry() {
+    /// In a request, Protocol Buffers write this number as the bytes of [`LOOKUP`].
+    const LEASE: i64 = 0x0fff_ffff;
+    /// A gRPC message of five bytes, whose only field is that lease.
+    const LOOKUP: &[u8] = b"\0\0\0\x05\x08\xff\xff\xff\x7f";
+
+    let server = Etcd::start().await;
+    let mut client = plain_client(&server).await;
+    let request = once();
+    let holder = connect(server.endpoint()).await;
+    holder.acquire(&request).await.unwrap();
+    let key = keys(&mut client).await.remove(0);
+    let with_id = etcd_client::LeaseGrantOptions::new().with_id(LEASE);
+    client.lease_grant(600, Some(with_id)).await.unwrap();
+    let with_lease = etcd_client::PutOptions::new().with_lease(LEASE);
+    client
+        .put(key.key(), key.value(), Some(with_lease))
+        .await
+        .unwrap();
+
+    let proxy = Proxy::start(server.endpoint()).await;
+    proxy.cut_on_every_request(|bytes| bytes.windows(LOOKUP.len()).any(|part| part == LOOKUP));
+    let status = connect(proxy.addr()).await.status(&fence()).await.unwrap();
+    let holder = status.holder.unwrap();
+    assert!(!holder.may_never_expire());
+    assert_eq!(holder.expires_in, Some(request.ttl));
+}
