@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 81;
+    revision constant int := 82;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1266,6 +1266,12 @@ alter table fencegate.token_arrival replica identity full;
 
 comment on table fencegate.token_arrival is 'Whether the tokens of `fencegate run` reach protected tables.';
 $file$)
+,(20270105000100, 'keep external secret',
+  'c022a82dadb9d0e15af1c73a836d7025046672efec7c6502c81da8cb8061661daf287b4a953f868dc20fe90e7735fd9e', $file$
+-- Gateways derive the token of an external lock from this value, or from `generation` while it is null. A
+-- forced release that leaves the holder alone keeps the generation here before it changes it.
+alter table fencegate.current_token add column if not exists external_secret uuid;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1291,7 +1297,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 81$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 82$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -3835,7 +3841,10 @@ begin
     loop
         seen := fencegate.read_fence(fence);
         if number <> seen.number then
-            update fencegate.current_token t set generation = gen_random_uuid() where t.name = fence collate "C";
+            -- If the holder has an external lock, gateways must still derive the same token for it.
+            update fencegate.current_token t
+               set generation = gen_random_uuid(), external_secret = coalesce(t.external_secret, t.generation)
+             where t.name = fence collate "C";
             -- The next holder of the deleted lock was faster: see fencegate.record_late_release.
             update fencegate.ended_lease e set outcome = 'forced'
              where e.fence = force_release.fence collate "C" and e.outcome = 'expired'

@@ -24,7 +24,10 @@ begin
     loop
         seen := fencegate.read_fence(fence);
         if number <> seen.number then
-            update fencegate.current_token t set generation = gen_random_uuid() where t.name = fence collate "C";
+            -- If the holder has an external lock, gateways must still derive the same token for it.
+            update fencegate.current_token t
+               set generation = gen_random_uuid(), external_secret = coalesce(t.external_secret, t.generation)
+             where t.name = fence collate "C";
             -- The next holder of the deleted lock was faster: see fencegate.record_late_release.
             update fencegate.ended_lease e set outcome = 'forced'
              where e.fence = force_release.fence collate "C" and e.outcome = 'expired'

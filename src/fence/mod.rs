@@ -282,9 +282,9 @@ pub trait Fences: Jobs + FenceAdmin {
     /// Returns the state that [`Fences::take`] compares.
     async fn state(&self, fence: &FenceName) -> Result<FenceState, Error>;
 
-    /// Returns the part of a fence's state that no client of a gateway can guess. All processes that use this
-    /// database read the same value.
-    fn shared_secret<'a>(&self, state: &'a FenceState) -> &'a str;
+    /// Like [`Fences::state`], and also returns the secret for the tokens of external locks. No client of a
+    /// gateway can guess it, and all processes that use this database read the same value.
+    async fn state_with_secret(&self, fence: &FenceName) -> Result<(FenceState, String), Error>;
 
     /// Sends a cheap request that queues behind the acquisitions of this process, so its duration shows how
     /// long that queue is. Returns whether it has succeeded.

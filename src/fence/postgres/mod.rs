@@ -127,11 +127,6 @@ impl Fences for PostgresFences {
         "postgres"
     }
 
-    /// The generation is random. The server run is not, and it changes at a restart, which a lock outlasts.
-    fn shared_secret<'a>(&self, state: &'a FenceState) -> &'a str {
-        &state.generation
-    }
-
     fn postgres_pool(&self) -> Option<&database::PrimaryPool> {
         Some(&self.pool)
     }
@@ -180,12 +175,19 @@ impl Fences for PostgresFences {
                 .bind(fence.as_str())
         })
         .await?;
-        let generation: Uuid = row.try_get("generation")?;
-        Ok(FenceState {
-            number: row.try_get("number")?,
-            server_run: row.try_get("server_run")?,
-            generation: generation.to_string(),
-        })
+        Ok(read_state(&row)?)
+    }
+
+    /// The secret is random. The server run is not, and it changes at a restart, which a lock outlasts.
+    async fn state_with_secret(&self, fence: &FenceName) -> Result<(FenceState, String), Error> {
+        // The join does not see a row that `fence_state` has just inserted.
+        let statement = "
+            select s.number, s.server_run, s.generation,
+                   coalesce(t.external_secret, t.generation, s.generation)::text as secret
+              from fencegate.fence_state($1) s left join fencegate.current_token t on t.name = $1";
+        let row = database::run_alone(&self.acquisitions, || sqlx::query(statement).bind(fence.as_str()));
+        let row = row.await?;
+        Ok((read_state(&row)?, row.try_get("secret")?))
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error> {
@@ -703,4 +705,13 @@ fn read_fence(row: &PgRow) -> Result<Fence, Error> {
 
 fn unexpected(what: &str) -> Error {
     DatabaseError::Corrupt(what.into()).into()
+}
+
+fn read_state(row: &PgRow) -> Result<FenceState, sqlx::Error> {
+    let generation: Uuid = row.try_get("generation")?;
+    Ok(FenceState {
+        number: row.try_get("number")?,
+        server_run: row.try_get("server_run")?,
+        generation: generation.to_string(),
+    })
 }

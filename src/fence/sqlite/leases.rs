@@ -49,8 +49,8 @@ impl Fences for SqliteFences {
     }
 
     /// The server run has the boot id. The generation begins as a small number.
-    fn shared_secret<'a>(&self, state: &'a FenceState) -> &'a str {
-        &state.server_run
+    async fn state_with_secret(&self, fence: &FenceName) -> Result<(FenceState, String), Error> {
+        Ok((self.state(fence).await?, self.file.server_run().to_owned()))
     }
 
     /// Also begins a write transaction, because a read alone would not wait for the file's write lock.

@@ -126,6 +126,39 @@ async fn first_use_ends_transactions_of_older_holders() {
     backend.put("f", &token, "k", "x").await.unwrap();
 }
 
+#[tokio::test]
+async fn forced_release_of_an_old_number_leaves_the_holder_alone() {
+    let (backend, mut client) = backend().await;
+    let (locks, f, number) = (&backend.locks, name("f"), client.lock("f").await);
+    let token = locks.take_external(&f, number, "alice").await.unwrap();
+    let mut operator = backend.session().await;
+    for _ in 0..2 {
+        let before = locks.fences().state(&f).await.unwrap();
+        let force = format!("select fencegate.force_release('f', {})::text", number - 1);
+        assert_eq!(operator.text(&force).await, "false");
+        assert_eq!(locks.take_external(&f, number, "alice").await.unwrap(), token);
+        // It still ends the acquisitions that are under way.
+        assert_ne!(locks.fences().state(&f).await.unwrap(), before);
+    }
+    backend.put("f", &token, "k", "x").await.unwrap();
+    assert_eq!(
+        operator.text("select count(*) from fencegate.ended_lease").await,
+        "0"
+    );
+
+    operator
+        .must(&format!("select fencegate.force_release('f', {number})"))
+        .await;
+    assert!(
+        locks
+            .take_external(&f, number, "alice")
+            .await
+            .unwrap_err()
+            .is_stale()
+    );
+    backend.assert_stale("f", &token, "k").await;
+}
+
 /// Also a number that was accepted a moment ago is checked again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn external_lock_is_refused_while_the_lock_service_is_down() {
