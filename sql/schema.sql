@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 82;
+    revision constant int := 83;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -352,6 +352,7 @@ as $$
         ('report_refusal', 'reason,fence,presented,current,relation'),
         ('require_durable_commit', ''),
         ('require_fence_name', 'name'),
+        ('require_lease_privilege', ''),
         ('require_nonce', 'nonce'),
         ('require_once', 'once'),
         ('require_recent_snapshot', 'fence'),
@@ -1297,7 +1298,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 82$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 83$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -2024,6 +2025,7 @@ declare
     change record;
     replaced int[] := '{}';
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.prepare_handover();
     ended := array(
         select case when t.holder is null then '' when fencegate.try_lock_token(t.holder) then t.holder end
@@ -3459,6 +3461,7 @@ declare
     next fencegate.current_token;
     token text;
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     loop
         seen := fencegate.read_fence(fence);
@@ -3560,6 +3563,7 @@ declare
     is_in_time boolean;
     free record;
 begin
+    perform fencegate.require_lease_privilege();
     if (nonce is not null and fencegate.is_ttl(ttl)) is not true then
         return null;
     elsif takes_turns then
@@ -3612,6 +3616,7 @@ declare
     ahead int := 0;
     seen fencegate.current_token;
 begin
+    perform fencegate.require_lease_privilege();
     if coalesce(array_ndims(fences), 0) <> 1 or array_position(fences, null) is not null then
         raise exception 'fences is not a list of names' using errcode = 'invalid_parameter_value';
     end if;
@@ -3719,6 +3724,7 @@ declare
     ahead int;
     slot int;
 begin
+    perform fencegate.require_lease_privilege();
     if (slots between 1 and 1000) is not true then
         raise exception 'slots must be from 1 to 1000, not %', coalesce(slots::text, 'null')
             using errcode = 'invalid_parameter_value';
@@ -4176,6 +4182,7 @@ as $$
 declare
     token text;
 begin
+    perform fencegate.require_lease_privilege();
     update fencegate.current_token t set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl)
      where t.name = fence collate "C" and fencegate.is_granted_to(t, nonce)
        and fencegate.is_renewable(t, fencegate.server_run())
@@ -4186,6 +4193,38 @@ begin
         perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
     end if;
     return token;
+end;
+$$;
+$file$;
+
+-- sql/leases/require_lease_privilege.sql
+execute $file$
+-- Raises an error if the session's role may use the schema only as a member of pg_read_all_data. Postgres
+-- gives such a role `usage` on every schema, which is all that an application needs to acquire a fence.
+--
+-- Every function that acquires with the owner's privileges calls this, because any role may call those
+-- functions directly. In them, `current_user` is the owner, so this checks the role of `set role`, or else
+-- the login.
+create or replace function fencegate.require_lease_privilege() returns void
+    language plpgsql stable
+as $$
+declare
+    -- Without `set role`, the setting is 'none', which no role can be named.
+    caller regrole := coalesce(to_regrole(quote_ident(current_setting('role'))),
+                               to_regrole(quote_ident(session_user)));
+begin
+    if not pg_has_role(caller, 'pg_read_all_data', 'usage')
+       or pg_has_role(caller, 'pg_write_all_data', 'usage') then
+        return;
+    end if;
+    perform from pg_namespace n, aclexplode(coalesce(n.nspacl, acldefault('n', n.nspowner))) a
+      where n.nspname = 'fencegate' and a.privilege_type = 'USAGE'
+        and case when a.grantee = 0 then true else pg_has_role(caller, a.grantee, 'usage') end;
+    if not found then
+        raise exception 'permission denied: the role % has only pg_read_all_data, so it may not acquire a '
+                        'fence. To allow that: grant usage on schema fencegate to %', caller, caller
+            using errcode = 'insufficient_privilege';
+    end if;
 end;
 $$;
 $file$;
@@ -4251,6 +4290,7 @@ declare
     next fencegate.current_token;
     token text;
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_nonce(nonce);
     -- The next ones have to be higher, and fit into a bigint.
     if number > 1::bigint << 62 then
@@ -8175,6 +8215,9 @@ grant execute on function
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
     fencegate.release_as_owner, fencegate.refuse_standby
 to public;
+
+-- Only `fencegate doctor` calls this directly.
+grant execute on function fencegate.require_lease_privilege to public;
 
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.
 do $$

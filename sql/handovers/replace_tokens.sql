@@ -18,6 +18,7 @@ declare
     change record;
     replaced int[] := '{}';
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.prepare_handover();
     ended := array(
         select case when t.holder is null then '' when fencegate.try_lock_token(t.holder) then t.holder end

@@ -12,6 +12,7 @@ declare
     next fencegate.current_token;
     token text;
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     loop
         seen := fencegate.read_fence(fence);

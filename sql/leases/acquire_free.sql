@@ -16,6 +16,7 @@ declare
     is_in_time boolean;
     free record;
 begin
+    perform fencegate.require_lease_privilege();
     if (nonce is not null and fencegate.is_ttl(ttl)) is not true then
         return null;
     elsif takes_turns then

@@ -14,6 +14,7 @@ declare
     ahead int := 0;
     seen fencegate.current_token;
 begin
+    perform fencegate.require_lease_privilege();
     if coalesce(array_ndims(fences), 0) <> 1 or array_position(fences, null) is not null then
         raise exception 'fences is not a list of names' using errcode = 'invalid_parameter_value';
     end if;

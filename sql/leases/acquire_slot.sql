@@ -16,6 +16,7 @@ declare
     ahead int;
     slot int;
 begin
+    perform fencegate.require_lease_privilege();
     if (slots between 1 and 1000) is not true then
         raise exception 'slots must be from 1 to 1000, not %', coalesce(slots::text, 'null')
             using errcode = 'invalid_parameter_value';

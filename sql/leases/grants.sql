@@ -11,6 +11,9 @@ grant execute on function
     fencegate.release_as_owner, fencegate.refuse_standby
 to public;
 
+-- Only `fencegate doctor` calls this directly.
+grant execute on function fencegate.require_lease_privilege to public;
+
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.
 do $$
 declare

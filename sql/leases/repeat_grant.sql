@@ -11,6 +11,7 @@ as $$
 declare
     token text;
 begin
+    perform fencegate.require_lease_privilege();
     update fencegate.current_token t set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl)
      where t.name = fence collate "C" and fencegate.is_granted_to(t, nonce)
        and fencegate.is_renewable(t, fencegate.server_run())

@@ -12,6 +12,7 @@ declare
     next fencegate.current_token;
     token text;
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_nonce(nonce);
     -- The next ones have to be higher, and fit into a bigint.
     if number > 1::bigint << 62 then

@@ -126,6 +126,56 @@ async fn program_cannot_get_around_the_rule() {
     assert_eq!(admin.call("renew", "f", &token).await, Ok(true));
 }
 
+/// Every way to acquire, including the internal functions that any role may call.
+const ACQUISITIONS: [&str; 10] = [
+    "select fencegate.acquire('f')",
+    "select fencegate.acquire('f', once => '1 h')",
+    "select fencegate.acquire_many(array['f', 'held'])",
+    "select fencegate.acquire_slot('held', 1)",
+    "select fencegate.acquire_once_for('f', date_trunc('day', now()))",
+    "select fencegate.take('held')",
+    "select fencegate.acquire_free('f', '1 min', null, gen_random_uuid(), null, false)",
+    "select fencegate.take_as_owner('f', null, null, null, null, null, null, gen_random_uuid(), null)",
+    "select fencegate.repeat_grant('held', gen_random_uuid())",
+    "select fencegate.replace_tokens('{f}', '{null}', '{9}', array[server_run], array[generation], '{etcd}',
+                                     '{x}', array[gen_random_uuid()]) from fencegate.fence_state('f')",
+];
+
+#[tokio::test]
+async fn role_that_may_only_read_all_data_acquires_nothing() {
+    let (backend, mut admin) = backend().await;
+    let roles = r#"
+        create role "Analyst" login in role pg_read_all_data;
+        create role editor login in role pg_read_all_data, pg_write_all_data;
+        create role worker login in role app, pg_read_all_data;
+        select fencegate.release('f', fencegate.acquire('f')), fencegate.acquire('held', '1 h'),
+               fencegate.acquire('held.slot-1', '1 h')"#;
+    admin.must(roles).await;
+    let refused = Err("42501".to_owned());
+    for (role, expected) in [("Analyst", refused), ("editor", Ok(1)), ("worker", Ok(1))] {
+        let mut login = Session::open(&url_of(&backend, role)).await;
+        admin.must(&format!(r#"set role "{role}""#)).await;
+        for session in [&mut login, &mut admin] {
+            for sql in ACQUISITIONS {
+                session.must("begin").await;
+                assert_eq!(session.run(sql).await, expected, "{role}: {sql}");
+                session.must("rollback").await;
+            }
+            session.must("select * from fencegate.fences").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn role_without_the_schema_acquires_through_a_function_of_the_application() {
+    let (backend, mut admin) = backend().await;
+    let create = "create function start_job() returns text security definer return fencegate.acquire('f');
+                  alter function start_job owner to app";
+    admin.must(create).await;
+    let mut stranger = Session::open(&url_of(&backend, "stranger")).await;
+    assert!(stranger.value("select start_job()").await.is_some());
+}
+
 /// A function that runs with its owner's rights must not find other functions through the caller's search
 /// path.
 #[tokio::test]
