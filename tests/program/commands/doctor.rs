@@ -272,27 +272,23 @@ async fn missing_privileges_are_named() {
 #[tokio::test]
 async fn role_that_may_only_read_all_data_gets_a_note() {
     let (terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
-    let store = format!("--store {}", server.url());
-    terminal.run(&format!("fencegate migrate {store}"));
+    terminal.run(&format!("fencegate migrate --store {}", server.url()));
     let mut session = Session::open(&server.url()).await;
-    let harmless = "create role reports in role pg_read_all_data;
-        create role editor login in role pg_read_all_data, pg_write_all_data;
-        create role jobs; grant usage on schema fencegate to jobs;
-        create role worker login in role jobs, pg_read_all_data";
-    session.must(harmless).await;
-    let findings = json!(check(&terminal, &store, HEALTHY_STATUS, []));
-    assert!(!findings.to_string().contains("pg_read_all_data"), "{findings}");
-
-    session.must("create role analyst login in role reports").await;
+    session
+        .must("create role analyst login in role pg_read_all_data")
+        .await;
+    let store = format!("--store {}", server.url().replace("postgres@", "analyst@"));
     check(
         &terminal,
         &store,
         HEALTHY_STATUS,
-        [("note", "mark a job as done: analyst")],
+        [("note", "may not acquire leases")],
     );
-    session
-        .must("set role analyst; select fencegate.take('billing')")
-        .await;
+    let error = terminal.fail(1, &format!("fencegate lease acquire a {store}"));
+    assert!(
+        error.contains("grant usage on schema fencegate to analyst"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -301,7 +297,7 @@ async fn claims_about_a_role_match_what_it_can_do() {
     terminal.run(&format!("fencegate migrate --store {}", server.url()));
     let mut session = Session::open(&server.url()).await;
     let create = "create table invoice (id int primary key); select fencegate.protect('invoice', 'billing');
-        create role reader login in role pg_read_all_data;
+        create role reader login in role pg_read_all_data; grant usage on schema fencegate to reader;
         create role stranger login; grant insert on invoice to stranger";
     session.must(create).await;
     let url = |role: &str| server.url().replace("postgres@", &format!("{role}@"));

@@ -82,16 +82,6 @@ const OTHER_WRITERS_QUERY: &str = "
        and not pg_has_role(n.nspowner, r.oid, 'usage')
        and fencegate.may_write(r.oid, p.relation)";
 
-/// The logins that may use the schema only because they are members of `pg_read_all_data`.
-const READERS_QUERY: &str = "
-    select string_agg(quote_ident(r.rolname), ', ' order by r.rolname) from pg_roles r, pg_namespace n
-     where n.nspname = 'fencegate' and r.rolcanlogin and pg_has_role(r.oid, 'pg_read_all_data', 'usage')
-       and not pg_has_role(r.oid, 'pg_write_all_data', 'usage')
-       and not exists (
-           select from aclexplode(coalesce(n.nspacl, acldefault('n', n.nspowner))) a
-            where a.privilege_type = 'USAGE'
-              and case when a.grantee = 0 then true else pg_has_role(r.oid, a.grantee, 'usage') end)";
-
 /// The name is random, so that two checks do not wait for each other.
 const TRIAL_LEASE: &str = "
     with fence as materialized (select 'fencegate:health:' || gen_random_uuid() as name)
@@ -121,21 +111,16 @@ pub async fn check_public_privileges(report: &mut Report, pool: &PrimaryPool) ->
     Ok(())
 }
 
-/// Names the roles that are meant to read only, but may acquire leases.
-pub async fn check_readers(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
-    let readers: Option<String> = sqlx::query_scalar(READERS_QUERY)
-        .fetch_one(&mut *begin_without_standby_check(pool).await?)
-        .await?;
-    if let Some(readers) = readers {
-        report
-            .add(
-                Note,
-                format!("members of pg_read_all_data may take any fence, and mark a job as done: {readers}"),
-            )
-            .why("that role may use every schema, and so call the functions of leases")
-            .remedy("revoke pg_read_all_data from these roles, and grant them select on your own tables");
+/// Returns whether this role may use the schema only as a member of `pg_read_all_data`.
+async fn may_only_read(pool: &PrimaryPool) -> anyhow::Result<bool> {
+    let checked = sqlx::query("select fencegate.require_lease_privilege()")
+        .execute(&mut *begin_without_standby_check(pool).await?)
+        .await;
+    match checked.map_err(DatabaseError::from) {
+        Ok(_) => Ok(false),
+        Err(DatabaseError::NotPermitted(_)) => Ok(true),
+        Err(error) => Err(error.into()),
     }
-    Ok(())
 }
 
 /// Returns `false` if this role may use the schema, but may not call all the functions that leases need.
@@ -200,6 +185,13 @@ pub async fn check_limited_role(
             .remedy(format!(
                 "grant usage on schema fencegate to {role}; or, for a gateway, {membership}"
             )),
+        None if may_only_read(pool).await? => report
+            .add(
+                Note,
+                format!("the role {role} may read fencegate's tables, but may not acquire leases"),
+            )
+            .why("it has only pg_read_all_data, which is enough for monitoring and backups")
+            .remedy(format!("for a job: grant usage on schema fencegate to {role}")),
         _ => {
             let others = if others.is_empty() {
                 "but nothing else that needs a grant in the schema fencegate".to_owned()
@@ -219,8 +211,12 @@ pub async fn check_limited_role(
     Ok(may_use)
 }
 
-/// Acquires and renews a lease, in a transaction that is rolled back.
+/// Acquires and renews a lease, in a transaction that is rolled back. A role that is meant to read only is
+/// left to [`check_limited_role`].
 pub async fn check_trial_lease(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    if may_only_read(pool).await? {
+        return Ok(());
+    }
     let mut transaction = begin_without_standby_check(pool).await?;
     let renewed = sqlx::query_scalar(TRIAL_LEASE).fetch_one(&mut *transaction).await;
     let cause = match renewed.map_err(DatabaseError::from) {
