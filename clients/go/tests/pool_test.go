@@ -11,7 +11,7 @@ import (
 
 func TestRequestsShareTheOnlyConnectionOfARole(t *testing.T) {
 	f := parallel(t)
-	must(admin.Exec(f.sql("create role @ login connection limit 1 in role pg_read_all_data")))
+	must(admin.Exec(f.sql("create role @ login connection limit 1 in role pg_read_all_data, pg_write_all_data")))
 	locks := fencegate.New(pgxConnector(directURL + "&user=" + f.name))
 	defer locks.Close()
 	expect(t, locks.Do(t.Context(), f.name, func(ctx context.Context) error {

@@ -8,6 +8,7 @@ import { fence, hasOutlastedTtl, isHeld, one, other, until, url } from './setup.
 async function clientWithLimit(t: TestContext, limit: number): Promise<Client> {
   const role = fence()
   await other.query(`create role "${role}" login connection limit ${limit} in role pg_read_all_data`)
+  await other.query(`grant pg_write_all_data to "${role}"`)
   const locks = new Client(new pg.Pool({ connectionString: url.replace('postgres@', `${role}@`) }))
   t.after(() => locks.close())
   return locks

@@ -15,6 +15,7 @@ class PoolTest {
   void requestsShareTheOnlyConnectionOfARole() throws Exception {
     String role = name();
     sql("create role %s login connection limit 1 in role pg_read_all_data", role);
+    sql("grant pg_write_all_data to %s", role);
     try (var locks = new Fencegate(URL, role, null);
         var lease = locks.lock(role, LockOptions.defaults().withTtl(Duration.ofSeconds(9)))) {
       var others = new ArrayList<FutureTask<Boolean>>();
