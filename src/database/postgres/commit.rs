@@ -110,9 +110,20 @@ pub(crate) async fn autocommit(connection: &mut PgConnection, statement: PgQuery
 /// # Cancel safety
 /// The transaction may or may not be committed.
 pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]) -> CommitOutcome {
+    send_and_clean_up(connection, last_statements, None).await.0
+}
+
+/// Like [`send`], and runs the statements of `cleanup` after the commit, in the same round trip. Their
+/// failure does not change the outcome. Also returns whether all statements have succeeded.
+pub(crate) async fn send_and_clean_up(
+    connection: &mut PgConnection,
+    last_statements: &[&str],
+    cleanup: Option<&str>,
+) -> (CommitOutcome, bool) {
     let mut statements = [&[FIRST_STATEMENT], last_statements].concat();
     let before_commit = statements.len();
     statements.push("commit");
+    statements.extend(cleanup);
     // sqlx cannot be told that its transaction is over. Begin an empty one for sqlx to roll back.
     if connection.is_in_transaction() {
         statements.push("begin");
@@ -124,16 +135,16 @@ pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]
             match results.try_next().await {
                 Ok(Some(Either::Left(_))) => completed += 1,
                 Ok(Some(Either::Right(row))) => rows.push(row),
-                Ok(None) => return Ok(()),
+                Ok(None) => return Ok(true),
                 // A cancel that arrives during a commit hits whatever comes next.
-                Err(_) if completed > before_commit => return Ok(()),
+                Err(_) if completed > before_commit => return Ok(false),
                 Err(error) => return Err(error),
             }
         }
     });
     match sent.await {
-        Ok(()) => CommitOutcome::Committed(rows),
-        Err(error) => CommitOutcome::of_error(error, completed >= before_commit),
+        Ok(is_complete) => (CommitOutcome::Committed(rows), is_complete),
+        Err(error) => (CommitOutcome::of_error(error, completed >= before_commit), false),
     }
 }
 

@@ -42,7 +42,7 @@ const FUNCTIONS: &str = "
     create function tidy(tenant text) returns void language plpgsql as 'begin reset all; end';";
 
 const ROLES: &str = "
-    create role tokyo superuser; create role owner superuser;
+    create role owner superuser; create role tokyo in role pg_read_all_data, pg_write_all_data;
     create role gateway login noinherit in role owner, tokyo";
 
 async fn gateway(url: &str, functions: &[&str]) -> HttpClient {
@@ -122,6 +122,56 @@ async fn pooled_session_keeps_a_custom_setting_that_no_function_names() {
             "europe"
         );
     }
+}
+
+/// The trigger needs the call's setting, and its own foreign key must still be deferred.
+#[tokio::test]
+async fn deferred_trigger_runs_as_it_does_in_psql() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    let create = "
+        create table parent (name text primary key);
+        create table child (name text references parent initially deferred);
+        create table event ();
+        create function adopt() returns trigger language plpgsql as $$ begin
+            insert into child values (current_setting('app.tenant'));
+            insert into parent values (current_setting('app.tenant'));
+            return null;
+        end $$;
+        create constraint trigger adopt after insert on event initially deferred
+            for each row execute function adopt();
+        create function announce(tenant text) returns void language sql
+            as $$ select set_config('app.tenant', tenant, true); insert into event default values $$";
+    sql.must(create).await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    for (tenant, url) in [("direct", &backend.url), ("pooled", &pooler.url())] {
+        let client = gateway(url, &["announce"]).await;
+        let token = client.acquire_for(tenant, "1h").await;
+        call(&client, tenant, &token, "announce", 204).await;
+    }
+    let children = "select string_agg(name, ' ' order by name) from child";
+    assert_eq!(sql.text(children).await, "direct pooled");
+}
+
+/// Dropping a table deletes its comments, so the reset waits for the lock until it is cancelled.
+#[tokio::test]
+async fn call_succeeds_and_its_session_is_closed_if_the_reset_fails() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    let create = "create function keep(tenant text) returns int language plpgsql as $$ begin
+                      create temporary table report ();
+                      return pg_backend_pid();
+                  end $$";
+    sql.must(create).await;
+    let client = gateway(&backend.url, &["keep"]).await;
+    let token = client.acquire_for("tokyo", "1h").await;
+    let mut blocker = backend.session().await;
+    blocker.must("begin; lock pg_description in share mode").await;
+    let cancel = "select count(pg_cancel_backend(pid)) > 0 from pg_stat_activity
+                   where wait_event_type = 'Lock' and query like '%discard temp'";
+    let (first, ()) = tokio::join!(call(&client, "tokyo", &token, "keep", 200), sql.until(cancel));
+    blocker.must("rollback").await;
+    assert_ne!(call(&client, "tokyo", &token, "keep", 200).await, first);
 }
 
 /// A commit waits for a standby only at the level `on` or above, and this standby does not exist.

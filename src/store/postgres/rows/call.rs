@@ -87,7 +87,10 @@ impl RowWriter<'_> {
         };
         let json = at_most(self.transaction.limits.max_length, &json);
         let enter = self.enter_condition(&mut parameters);
-        let statement = parameters.finish(format!("select {json} as json where {enter}"));
+        // A function that finds nothing to do may rely on a commit that no standby has yet.
+        let statement = parameters.finish(format!(
+            "select {json} as json, fencegate.require_durable_commit() where {enter}"
+        ));
         let rows = match self.session.fetch(statement.into_query()).await {
             Ok(rows) => rows,
             Err(error) => return Err(failure::explain_by(self.session, "argument", conversions, error).await),

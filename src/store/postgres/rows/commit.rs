@@ -29,16 +29,15 @@ impl RowWriter<'_> {
             Box::pin(self.reread_if_possible(written)).await?;
         }
         let last = self.last_statement(key, written).await?;
-        let reset = if self.definitions.has_functions() {
-            self.session.reset_statements()
-        } else {
-            Vec::new()
-        };
-        // Deferred triggers need the settings and the temporary tables that the reset removes.
-        let fires_triggers = last.is_some() || self.written_bulk.is_some() || !reset.is_empty();
+        let fires_triggers = last.is_some() || self.written_bulk.is_some();
         let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
-        statements.extend(last.iter().chain(&reset).map(String::as_str));
-        match self.session.commit(&statements).await {
+        statements.extend(last.as_deref());
+        let committed = if self.definitions.has_functions() {
+            self.session.commit_calls(&statements).await
+        } else {
+            self.session.commit(&statements).await
+        };
+        match committed {
             Ok(_) if self.rereads.is_empty() => Ok(()),
             Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),
             Err(error) => Err(match self.written_bulk.take() {
