@@ -18,7 +18,8 @@ const FUNCTIONS: &str = "
             'cursors', array(select name from pg_cursors where is_holdable), 'text', 'Gr' || chr(246) || 'n',
             'tenant', coalesce(current_setting('app.tenant', true), ''),
             'region', coalesce(current_setting('app.region', true), ''),
-            'settings', (select jsonb_object_agg(name, setting) from pg_settings where name !~ '^plpgsql')) $$;
+            'settings', (select jsonb_object_agg(name, setting) from pg_settings
+                          where name !~ '^plpgsql')) $$;
     create function set_tenant(tenant text) returns text return set_config('app.tenant', tenant, false);
     create function litter(tenant text) returns void language plpgsql as $$ begin
         perform set_tenant(tenant);
