@@ -5,7 +5,7 @@
 //! the handovers.
 //!
 //! Leases expire by the machine's boot clock, which does not jump, and keeps running while the machine is
-//! suspended. A reboot ends all leases. On a system without a boot id, they only expire, by the wall clock.
+//! suspended. A reboot ends all leases. macOS has no boot id, so there they only expire, by the wall clock.
 
 mod admin;
 mod current_token;

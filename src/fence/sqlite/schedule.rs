@@ -1,8 +1,4 @@
 //! The scheduled times of jobs in an SQLite file: the rules of `sql/jobs/`, in Rust.
-//!
-//! Programs of release 0.1.3 may use the same file. They know only `schedule.done_for`, the latest success.
-//! So a change that can affect the latest success first copies that time into `scheduled_run`
-//! ([`adopt_latest`]). Afterwards it stores the new latest success in `done_for` ([`publish_latest`]).
 
 use std::time::Duration;
 
@@ -39,11 +35,8 @@ pub(super) async fn done_for(
     connection: &mut SqliteConnection,
     fence: &FenceName,
 ) -> Result<Option<ScheduledTime>, Error> {
-    let query = sqlx::query_scalar(
-        "select max(time) from (select done_for as time from schedule where fence = $1
-                                union all
-                                select max(scheduled_for) from scheduled_run where fence = $1 and is_done)",
-    );
+    let query =
+        sqlx::query_scalar("select max(scheduled_for) from scheduled_run where fence = $1 and is_done");
     read_time(query.bind(fence.as_str()).fetch_one(connection).await?)
 }
 
@@ -53,17 +46,12 @@ pub(super) async fn run_state(
     run: RunRequest,
 ) -> Result<RunState, Error> {
     let query = sqlx::query_scalar::<_, String>(
-        "with record as not materialized (select * from scheduled_run where fence = $1),
-              latest as (select done_for from schedule where fence = $1)
+        "with record as not materialized (select * from scheduled_run where fence = $1)
          select case
-             when $2 in (select done_for from latest) then 'done'
              when exists (select 1 from record where scheduled_for = $2)
              then (select iif(is_done, 'done', 'due') from record where scheduled_for = $2)
              when exists (select 1 from scheduled_run indexed by scheduled_run_first
                            where fence = $1 and scheduled_for > $2 and is_first)
-               or exists (select 1 from latest
-                           where done_for > $2
-                             and not exists (select 1 from record where scheduled_for = done_for))
              then 'unknown'
              when not $3 and exists (select 1 from record where scheduled_for > $2 and is_done)
              then 'superseded'
@@ -111,7 +99,6 @@ pub(super) async fn succeed(
     fence: &FenceName,
     token: &TokenDigest,
 ) -> Result<bool, Error> {
-    adopt_latest(connection, fence).await?;
     let stored = sqlx::query(
         "insert into scheduled_run (fence, scheduled_for, is_done, is_first, holder)
          select fence, begun_for, true, false, $3 from schedule where fence = $1 and number = $2
@@ -132,7 +119,6 @@ pub(super) async fn succeed(
         .bind(now())
         .execute(&mut *connection)
         .await?;
-    publish_latest(connection, fence).await?;
     Ok(true)
 }
 
@@ -237,24 +223,22 @@ pub(super) async fn reopen(
     fence: &FenceName,
     time: ScheduledTime,
 ) -> Result<(), Error> {
-    adopt_latest(connection, fence).await?;
     let query = sqlx::query(
         "insert into scheduled_run (fence, scheduled_for, is_done, is_first) values ($1, $2, false, false)
          on conflict do update set is_done = false, holder = null",
     );
     let query = query.bind(fence.as_str()).bind(time.microseconds());
-    query.execute(&mut *connection).await?;
-    publish_latest(connection, fence).await
+    query.execute(connection).await?;
+    Ok(())
 }
 
 /// Forgets the successes for times more than `MAX_LEAD` ahead, which would supersede every run until then.
 pub(super) async fn forget_future(connection: &mut SqliteConnection, fence: &FenceName) -> Result<(), Error> {
-    adopt_latest(connection, fence).await?;
     let limit = (now() + milliseconds(ScheduledTime::MAX_LEAD)) * 1000;
     let query = sqlx::query("delete from scheduled_run where fence = $1 and scheduled_for > $2");
     let query = query.bind(fence.as_str()).bind(limit);
-    query.execute(&mut *connection).await?;
-    publish_latest(connection, fence).await
+    query.execute(connection).await?;
+    Ok(())
 }
 
 /// Deletes the oldest successes. The records of the job then begin at the oldest one that stays.
@@ -277,27 +261,5 @@ async fn prune(connection: &mut SqliteConnection, fence: &FenceName) -> Result<(
             sqlx::query("delete from scheduled_run where fence = $1 and scheduled_for < $2 and is_done");
         query.bind(fence.as_str()).bind(first).execute(connection).await?;
     }
-    Ok(())
-}
-
-/// Records the latest success if an older program has stored it. The record is marked `is_first`, because
-/// that program may have had earlier successes.
-async fn adopt_latest(connection: &mut SqliteConnection, fence: &FenceName) -> Result<(), Error> {
-    let query = sqlx::query(
-        "insert into scheduled_run (fence, scheduled_for, is_done, is_first)
-         select fence, done_for, true, true from schedule where fence = $1 and done_for is not null
-         on conflict do update set is_done = true where not is_done",
-    );
-    query.bind(fence.as_str()).execute(connection).await?;
-    Ok(())
-}
-
-async fn publish_latest(connection: &mut SqliteConnection, fence: &FenceName) -> Result<(), Error> {
-    let query = sqlx::query(
-        "update schedule
-            set done_for = (select max(scheduled_for) from scheduled_run where fence = $1 and is_done)
-          where fence = $1",
-    );
-    query.bind(fence.as_str()).execute(connection).await?;
     Ok(())
 }

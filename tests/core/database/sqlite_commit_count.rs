@@ -4,7 +4,11 @@ use std::{fs::File, path::PathBuf, time::Duration};
 
 use fencegate::{SqliteFile, Token};
 
-use crate::support::{Backend, backend::name, eventually::in_time};
+use crate::support::{
+    Backend,
+    backend::name,
+    eventually::{CONDITION_TIMEOUT, in_time},
+};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
@@ -51,7 +55,7 @@ async fn transaction_that_does_not_commit_ends_no_lease() {
 }
 
 #[tokio::test]
-async fn process_that_is_paused_while_it_counts_only_delays_other_commits() {
+async fn commit_does_not_wait_for_a_lock_on_the_side_file() {
     let backend = Backend::sqlite().await;
     let lease = backend.locks.acquire("backup", LONG_TTL).await.unwrap();
     let side_file = format!("{}-changes", path(&backend).display());
@@ -59,9 +63,13 @@ async fn process_that_is_paused_while_it_counts_only_delays_other_commits() {
     paused.lock().unwrap();
     let before = std::fs::read(&side_file).unwrap();
 
-    in_time(backend.put("backup", lease.token(), "k", "x"))
-        .await
-        .unwrap();
+    // A wait of a second for each would exceed the time limit.
+    let commits = async {
+        for _ in 0..CONDITION_TIMEOUT.as_secs() {
+            backend.put("backup", lease.token(), "k", "x").await.unwrap();
+        }
+    };
+    in_time(commits).await;
     assert_ne!(std::fs::read(&side_file).unwrap(), before);
     assert!(is_accepted_by_a_new_process(&backend, lease.token()).await);
 }

@@ -9,4 +9,6 @@ mod languages;
 mod paused_migrations;
 mod shared_sqlite_file;
 mod sqlite_backups;
+#[cfg(target_os = "linux")]
+mod sqlite_containers;
 mod test_http_client;

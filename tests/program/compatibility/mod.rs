@@ -20,6 +20,7 @@ mod functions;
 mod openapi;
 mod restores;
 mod scheduled_times;
+mod sqlite_files;
 mod steady_load;
 mod stored_data;
 mod upgrades;

@@ -51,29 +51,10 @@ async fn run_that_began_before_the_upgrade_stores_its_time() {
     assert_eq!(session.text(done).await, "2");
 }
 
-#[tokio::test]
-async fn stored_time_survives_in_an_sqlite_file_that_both_releases_use() {
+#[test]
+fn stored_time_survives_the_upgrade_of_an_sqlite_file() {
     let mut terminal = Terminal::new();
     std::fs::copy(V0_1_3.path("sqlite.db"), terminal.file("jobs.db")).unwrap();
     terminal.set("FENCEGATE_STORE", "sqlite:jobs.db");
     check_upgrade(&terminal);
-
-    // The statements with which 0.1.3 reads the latest success, and stores one two days later.
-    let url = format!("sqlite:{}", terminal.file("jobs.db").display());
-    let pool = sqlx::SqlitePool::connect(&url).await.unwrap();
-    let latest =
-        sqlx::query_scalar::<_, String>("select date(max(done_for) / 1e6, 'unixepoch') from schedule");
-    assert_eq!(latest.fetch_one(&pool).await.unwrap(), "2026-12-28");
-    let succeed = sqlx::query("update schedule set done_for = done_for + 2 * 86400 * 1000000");
-    succeed.execute(&pool).await.unwrap();
-    let run = |day| {
-        terminal.run(&format!(
-            "fencegate run daily --once-for {day} --quiet --backfill -- echo ran 2>&1"
-        ))
-    };
-    assert_eq!(
-        (run("2026-12-27"), run("2026-12-30")),
-        (String::new(), String::new())
-    );
-    assert!(run("2026-12-29").contains("is not known"));
 }
