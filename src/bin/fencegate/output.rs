@@ -70,7 +70,10 @@ pub fn print_line(text: &str) -> anyhow::Result<()> {
 /// reader has what it needs.
 pub fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
     match write_stdout(bytes) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+            crate::early_exit::prepare();
+            std::process::exit(0)
+        }
         written => written.context("writing to standard output"),
     }
 }

@@ -46,3 +46,46 @@ async fn restore_ends_a_lease_whose_writes_it_has_lost() {
     terminal.fail(77, &format!("fencegate write ledger balance 130 --token {token}"));
     assert_eq!(terminal.run("fencegate read ledger balance"), "100");
 }
+
+/// Checks that the database file alone has this value in the record `total` of `ledger`.
+#[track_caller]
+fn check_copy(terminal: &Terminal, total: &str) {
+    assert!(!terminal.file("gateway.db-wal").exists(), "{total}");
+    let read = "cp gateway.db copy.db; fencegate read ledger total --store sqlite:copy.db";
+    assert_eq!(terminal.run(read), total);
+}
+
+#[test]
+fn file_alone_has_all_writes_after_a_command() {
+    let mut terminal = Terminal::new();
+    terminal.set("FENCEGATE_STORE", "sqlite:gateway.db");
+    // A pool that is only dropped sometimes closes in time, too.
+    for (ending, status) in [("true", 0), ("false", 1), ("kill -INT $$", 130)].repeat(3) {
+        let job = format!("fencegate run ledger -- sh -c 'fencegate write ledger total {status}; {ending}'");
+        assert_eq!(
+            terminal.run(&format!("{job} >&2; echo $?")),
+            format!("{status}\n")
+        );
+        check_copy(&terminal, &status.to_string());
+    }
+}
+
+#[test]
+fn file_alone_has_all_writes_after_a_command_whose_output_is_closed() {
+    let mut terminal = Terminal::new();
+    terminal.set("FENCEGATE_STORE", "sqlite:gateway.db");
+    let token = terminal.acquire("ledger");
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut write = terminal.command(&format!("fencegate write ledger total 7 --token {token}"));
+    assert!(write.stdout(writer).status().unwrap().success());
+    check_copy(&terminal, "7");
+}
+
+#[tokio::test]
+async fn file_alone_has_all_writes_after_a_gateway() {
+    let mut terminal = Terminal::with_gateway(&[]).await;
+    terminal.run("fencegate run ledger -- fencegate write ledger total 7");
+    assert!(terminal.gateway.take().unwrap().terminate().await.success());
+    check_copy(&terminal, "7");
+}
