@@ -139,12 +139,24 @@ async fn parameters_decide_how_the_connection_is_protected() {
         ("channel_binding=require&sslmode=require", PgSslMode::VerifyFull),
         ("channel_binding=prefer&sslmode=require", PgSslMode::Require),
         ("requiressl=1", PgSslMode::Require),
+        ("sslmode=verify-full&requiressl=1", PgSslMode::VerifyFull),
+        ("sslmode=verify-full&ssl=false", PgSslMode::VerifyFull),
+        ("sslmode=VERIFY-FULL&ssl=require", PgSslMode::VerifyFull),
+        ("sslmode=require&ssl=disable", PgSslMode::Require),
+        ("sslmode=disable&ssl=true", PgSslMode::VerifyFull),
+        ("ssl=false&sslmode=require", PgSslMode::Require),
+        ("ssl=true&sslmode=require", PgSslMode::Require),
+        ("ssl=false", PgSslMode::Disable),
     ] {
         assert_eq!(
             format!("{:?}", mode(parameters).unwrap()),
             format!("{expected:?}"),
             "{parameters}"
         );
+    }
+    for parameters in ["sslmode=verify_full&ssl=false", "sslmode=require&ssl=odd"] {
+        let error = mode(parameters).unwrap_err().to_string();
+        assert!(error.contains("sslmode is unknown"), "{error}");
     }
     for parameter in [
         "sslcrl=list.pem",

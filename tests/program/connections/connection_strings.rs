@@ -36,7 +36,8 @@ const FILES: &str = r#"
     cp passwords public-passwords; chmod 644 public-passwords; chmod 600 passwords client.key
     printf '%s\n' '[first]' port=1 '[shop]' host=127.0.0.1 "port=$PORT" user=app dbname=shop sslmode=disable \
         passfile=passwords '[commented] # no TLS' sslmode=disable '[repeated]' dbname=shop dbname=app \
-        '[twice] # old' dbname=shop '[twice]' dbname=app > services
+        '[twice] # old' dbname=shop '[twice]' dbname=app '[weakened]' sslmode=require sslmode=disable \
+        options=-cgeqo=off options=-cunknown=on > services
     cp services pg_service.conf
     for home in home-with-root home-with-list; do
         mkdir -p $home/.postgresql; cp ca.pem $home/.postgresql/root.crt

@@ -5,8 +5,6 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use sqlx::postgres::PgSslMode;
-
 use crate::{
     server_url::{decode, split_login},
     url_scheme,
@@ -14,6 +12,16 @@ use crate::{
 
 const KEYWORD_FORMAT: &str =
     "write name=value for each parameter, with single quotes around a value that has spaces";
+
+/// The values of `sslmode`, from the weakest to the strongest.
+const SSL_MODES: [&str; 6] = [
+    "disable",
+    "allow",
+    "prefer",
+    "require",
+    "verify-ca",
+    "verify-full",
+];
 
 /// Connection parameters, by the names that libpq has for them.
 #[derive(Default)]
@@ -45,10 +53,12 @@ impl UrlParameters {
             ("schema", ..) => return self.set("options[search_path]", &format!("\"{value}\"")),
             ("currentSchema" | "schema_search_path", ..) => ("options[search_path]", value),
             ("connectTimeout", ..) => ("connect_timeout", value),
-            ("ssl", _, "true") => ("sslmode", "verify-full"),
-            ("ssl", _, "false") => ("sslmode", "disable"),
-            (_, "sslmode", "no-verify") | (_, "requiressl", "1") => ("sslmode", "require"),
-            (_, "ssl" | "sslmode", _) => ("sslmode", value),
+            ("ssl", _, "true") => return self.raise_ssl_mode("verify-full"),
+            ("ssl", _, "false") => return self.raise_ssl_mode("disable"),
+            (_, "ssl", _) => return self.raise_ssl_mode(value),
+            (_, "requiressl", "1") => return self.raise_ssl_mode("require"),
+            (_, "sslmode", "no-verify") => ("sslmode", "require"),
+            (_, "sslmode", _) => ("sslmode", value),
             (_, "sslrootcert" | "sslca", _) => ("sslrootcert", value),
             (_, "sslcert", _) => ("sslcert", value),
             (_, "sslkey", _) => ("sslkey", value),
@@ -63,12 +73,26 @@ impl UrlParameters {
         }
     }
 
+    /// Sets `sslmode` for a parameter of another name, such as `ssl`, unless that would weaken it.
+    fn raise_ssl_mode(&mut self, mode: &str) {
+        // An unknown value ranks highest, so that it stays and is reported.
+        let strength = |mode: &str| {
+            let position = SSL_MODES
+                .iter()
+                .position(|known| known.eq_ignore_ascii_case(mode));
+            position.unwrap_or(SSL_MODES.len())
+        };
+        let earlier = self.values.get("sslmode");
+        if earlier.is_none_or(|earlier| strength(earlier) < strength(mode)) {
+            self.values.insert("sslmode".into(), mode.into());
+        }
+    }
+
     /// Adds the parameters that are not set yet.
     pub(super) fn fill_from(&mut self, defaults: Self) {
         for (name, value) in defaults.values {
             self.values.entry(name).or_insert(value);
         }
-        self.warnings.extend(defaults.warnings);
     }
 
     /// Removes a parameter, and returns its value.
@@ -104,7 +128,7 @@ impl UrlParameters {
         }
         self.set("dbname", &decode_text(database.trim_start_matches('/'))?);
         let is_for_libpq = url.starts_with("postgres:") || url.starts_with("postgresql:");
-        let mut written = Vec::new();
+        let mut host_parameters = Vec::new();
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
             // Other drivers write a space as a plus sign. To libpq, `options=-c+name=value` has no meaning.
@@ -112,22 +136,17 @@ impl UrlParameters {
             let value = value.replace('+', if is_form_encoded { " " } else { "+" });
             let (name, value) = (decode_text(name)?, decode_text(&value)?);
             self.set(&name, &value);
-            written.push((name, value));
+            if name == "host" {
+                host_parameters.push(value);
+            }
         }
-        let values_of = |wanted: &str| -> Vec<&str> {
-            let parameters = written.iter().filter(|(name, _)| name == wanted);
-            parameters.map(|(_, value)| value.as_str()).collect()
-        };
-        self.read_repeated_hosts(&values_of("host"));
-        if let (Some(ssl), Some(sslmode)) = (values_of("ssl").pop(), values_of("sslmode").pop()) {
-            self.warn_of_two_ssl_modes(ssl, sslmode);
-        }
+        self.read_repeated_hosts(&host_parameters);
         Ok(())
     }
 
     /// Reads SQLAlchemy's `host=a:5432&host=b:5432`. To libpq, only the last `host` counts, and that meaning
     /// stays unless the last one has a port.
-    fn read_repeated_hosts(&mut self, hosts: &[&str]) {
+    fn read_repeated_hosts(&mut self, hosts: &[String]) {
         let Some(last) = hosts.last() else { return };
         if split_host_parameter(last).is_some() {
             let servers = hosts
@@ -142,25 +161,6 @@ impl UrlParameters {
                  SQLAlchemy: to name several servers, write host=a:5432&host=b:5432"
                     .into(),
             );
-        }
-    }
-
-    /// In JDBC, `sslmode` overrides `ssl`. Here the later one counts, and it may switch TLS off.
-    fn warn_of_two_ssl_modes(&mut self, ssl: &str, sslmode: &str) {
-        let Some(used) = self.values.get("sslmode") else {
-            return;
-        };
-        // Other values may be a part of the password.
-        let is_known = |value: &str| {
-            ["true", "false", "no-verify"].contains(&value) || value.parse::<PgSslMode>().is_ok()
-        };
-        let is_overridden = used != sslmode && !(sslmode == "no-verify" && used == "require");
-        let is_contradicted = matches!(ssl, "false" | "disable") != (sslmode == "disable");
-        if (is_overridden || is_contradicted) && is_known(ssl) && is_known(sslmode) {
-            self.warnings.push(format!(
-                "ssl={ssl} and sslmode={sslmode} disagree, and the later one is used, which means \
-                 sslmode={used}: remove one of them"
-            ));
         }
     }
 

@@ -1,6 +1,9 @@
 //! libpq's service files, which have a section of parameters for each service. sqlx 0.9.1 does not read them.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::HashSet,
+    path::{Path, PathBuf},
+};
 
 use super::{
     connection_string::UrlParameters,
@@ -35,57 +38,38 @@ pub(super) fn complete(parameters: &mut UrlParameters) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the first section with this heading. A comment may follow the heading, but a section without one
-/// has precedence, because earlier releases saw no other.
+/// Returns the first section with this heading. As in libpq, any text may follow the heading.
 fn find_section(
     files: impl Iterator<Item = PathBuf>,
     heading: &str,
 ) -> Result<Option<UrlParameters>, String> {
-    let mut commented = None;
     for file in files {
         let text = text::read_file(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let lines: Vec<_> = text.lines().map(str::trim).collect();
-        for (index, line) in lines.iter().enumerate() {
-            let section = || read_section(&file, heading, &lines[index + 1..]);
-            if *line == heading {
-                let mut section = section()?;
-                if commented.is_some() {
-                    section.warnings.push(format!(
-                        "{}: this section {heading} is used, but psql uses an earlier one, whose heading has \
-                         a comment: remove one of them",
-                        file.display()
-                    ));
-                }
-                return Ok(Some(section));
-            } else if line.starts_with(heading) {
-                commented.get_or_insert_with(section);
-            }
+        let mut lines = text.lines().map(str::trim);
+        if lines.any(|line| line.starts_with(heading)) {
+            return read_section(&file, heading, lines).map(Some);
         }
     }
-    commented.transpose()
+    Ok(None)
 }
 
-/// Reads the lines up to the next heading.
-fn read_section(file: &Path, heading: &str, lines: &[&str]) -> Result<UrlParameters, String> {
+/// Reads the lines up to the next heading. As in libpq, the first value of a repeated parameter counts.
+fn read_section<'a>(
+    file: &Path,
+    heading: &str,
+    lines: impl Iterator<Item = &'a str>,
+) -> Result<UrlParameters, String> {
     let file = file.display();
     let mut parameters = UrlParameters::default();
-    let mut written = Vec::new();
-    let section = lines.iter().take_while(|line| !line.starts_with('['));
+    let mut seen = HashSet::new();
+    let section = lines.take_while(|line| !line.starts_with('['));
     for line in section.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let malformed = || format!("{file}: write name=value in each line of {heading}");
         let (name, value) = line.split_once('=').ok_or_else(malformed)?;
-        let (name, value) = (name.trim_end(), value.trim_start());
-        if written
-            .iter()
-            .any(|&(earlier, other)| earlier == name && other != value)
-        {
-            parameters.warnings.push(format!(
-                "{file}: {name} is repeated in {heading}, and the last value is used, but psql uses only the \
-                 first: remove one of them"
-            ));
+        let name = name.trim_end();
+        if seen.insert(name) {
+            parameters.set(name, value.trim_start());
         }
-        written.push((name, value));
-        parameters.set(name, value);
     }
     Ok(parameters)
 }
