@@ -375,6 +375,13 @@ mod tests {
         let stop = async {
             tokio::time::sleep(Duration::from_millis(900)).await;
             drop(old);
+            // A child of another test has a copy of the socket until it executes its program. Wait for that
+            // in real time, because the paused clock would run through the rest of the second at once.
+            let give_up = std::time::Instant::now() + Duration::from_secs(60);
+            while let Err(error) = bind(address) {
+                assert!(std::time::Instant::now() < give_up, "{error}");
+                std::thread::sleep(Duration::from_millis(1));
+            }
         };
         tokio::join!(listen(address), stop).0.unwrap();
     }
