@@ -2,7 +2,7 @@
 
 use std::{fs::File, io, path::Path};
 
-use fencegate::internal::database::sqlite::migrations;
+use fencegate::internal::database::sqlite::{check_sharing, migrations};
 use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
@@ -16,6 +16,12 @@ use crate::args::values::read_error;
 
 pub async fn check(report: &mut Report, file: &Path, is_default: bool) {
     report.server(format!("database: sqlite file {}", file.display()));
+    if let Err(error) = check_sharing(file) {
+        report
+            .add(Down, error.to_string())
+            .why("this program does not open the file");
+        return;
+    }
     if let Err(error) = check_writable(file, is_default) {
         report
             .add(Warning, format!("the file cannot be written: {error}"))
@@ -48,7 +54,7 @@ pub async fn check(report: &mut Report, file: &Path, is_default: bool) {
                 }
                 _ => {
                     let older = report.add(Note, "its tables are older than this program");
-                    older.why("the next lease updates them");
+                    older.why("the next lease updates them, if no other program has the file open");
                 }
             }
         }
