@@ -1,7 +1,8 @@
 //! Closes a program's SQLite files before it exits.
 //!
 //! The last connection to close a file moves the write-ahead log into it. A pool that is only dropped closes
-//! its connections on other threads, which the exit cuts short. A copy of the file then lacks the last writes.
+//! its connections on other threads, which the exit cuts short. A copy of the file then lacks the last
+//! writes.
 
 use std::time::Duration;
 

@@ -72,8 +72,8 @@ impl Tables {
 
 /// Applies the missing migrations. The pool must have only one connection so far.
 ///
-/// Returns [`Tables::Outdated`] if an upgrade is due, but another connection has the file open. Close the pool
-/// before the next attempt, because the other connection may wait for the same upgrade.
+/// Returns [`Tables::Outdated`] if an upgrade is due, but another connection has the file open. Close the
+/// pool before the next attempt, because the other connection may wait for the same upgrade.
 pub(super) async fn apply(pool: &SqlitePool) -> Result<Tables, DatabaseError> {
     let mut connection = pool.acquire().await?;
     match Tables::read(&mut connection).await? {
