@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import contextvars
 import logging
 import os
 import sys
@@ -32,7 +33,7 @@ def clock() -> float:
 
 def in_thread(function: Callable[[], object], name: str = "fencegate") -> threading.Thread:
     thread = threading.Thread(target=function, name=name, daemon=True)
-    thread.start()
+    contextvars.Context().run(thread.start)  # It must not borrow the caller's leases.
     return thread
 
 

@@ -98,7 +98,7 @@ def test_lock_and_guard_ignore_them(
                 pay(engine, 3)
             assert lease.lost
         with pytest.raises(LockHeld, match=r"for \d+ more seconds"):
-            locks.lock(fence, wait=0.1).acquire()
+            locks.lock(fence, wait=0.1).acquire(guard=False)
         engine.dispose()
 
     asyncio.run(greenlet_spawn(main))

@@ -230,7 +230,7 @@ def test_routes(sql) -> None:
         lambda headers: TestClient(app).post("/invoices/7/settle", headers=headers),
     ):
         sql("update invoice set paid = false")
-        lease = locks.lock("invoice:7").acquire()
+        lease = locks.lock("invoice:7").acquire(guard=False)
         post(lease.headers)
         assert sql("select paid from invoice where id = 7")
         lease.release()

@@ -52,7 +52,7 @@ def test_lock(gateways: Variables, service: str, fence: str, sql: Sql) -> None:
         eventually(lambda: lease._grant.deadline > deadline)
         pay(engine, 1)
         with ThreadPoolExecutor() as pool, pytest.raises(LockHeld):
-            pool.submit(locks.lock(name, wait=0.1).acquire).result()
+            pool.submit(locks.lock(name, wait=0.1).acquire, guard=False).result()
         sql("select fencegate.force_release(%s)", name)
         pay(engine, 2)
     assert sql(PAID) == [1]

@@ -134,7 +134,7 @@ def test_remedy_for_a_procedure_behind_a_pooler(sql: Sql, caplog: pytest.LogCapt
            end $$""")
     engine = make_pooled_engine("psycopg", autocommit=True)
     with Client(engine).lock("billed") as lease, engine.connect() as connection:
-        with pytest.raises(sa.exc.DBAPIError, match="has no token"):
+        with pytest.raises(fencegate.Error, match="goes on after a commit"):
             connection.exec_driver_sql("call bill(null)")
         connection.exec_driver_sql("call bill(%s)", (lease.token,))
     assert "process id differs" in caplog.text
@@ -231,6 +231,16 @@ def test_lease_guards_its_database_if_the_server_hides_its_identity(fence: str) 
         assert connection.exec_driver_sql(f"select fencegate.is_guarded('{fence}')").scalar()
 
 
+def test_bare_acquire_needs_a_confirmation_if_it_leaves_a_pool_unguarded(engine: Any, fence: str) -> None:
+    locks = Client(engine)
+    with pytest.raises(TypeError, match=r"guards no writes.*guard=False"):
+        locks.lock(fence).acquire()
+    assert locks.holder(fence) is None
+    assert locks.lock(fence).acquire(guard=False).release()
+    assert Client(URL).lock(fence).acquire().release()
+    assert Client(engine, require_lease=True).lock(fence).acquire().release()
+
+
 def test_wrap_gives_all_locks_to_a_thread(engine: Any, fence: str, steal: Steal, sql: Sql) -> None:
     locks = Client(engine)
     with ThreadPoolExecutor(1) as threads:
@@ -267,7 +277,7 @@ try:
     with fencegate.Client(engine).lock({fence!r}, ttl=2) as lease:
         run("select pg_sleep(2.5)")
         print(lease.lost)
-        thread = threading.Thread(target=lambda: print(fencegate.held()))
+        thread = threading.Thread(target=lambda: print(len(fencegate.held())))
         thread.start()
         thread.join()
         with fencegate.unguarded():
@@ -276,7 +286,7 @@ try:
 except fencegate.LeaseLost:
     pass
 """
-    assert python(program).communicate()[0].split() == ["False", "()", "refused"]
+    assert python(program).communicate()[0].split() == ["False", "1", "refused"]
     assert sql(PAID) == 0
 
 

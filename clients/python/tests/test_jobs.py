@@ -136,17 +136,17 @@ def test_limit(fence: str, sql: Sql, steal: Steal) -> None:
 
     def acquire(_: int) -> Lease:
         together.wait()
-        return locks.lock(fence, limit=3, wait=0).acquire()
+        return locks.lock(fence, limit=3, wait=0).acquire(guard=False)
 
     with ThreadPoolExecutor(3) as pool:
         first, second, third = sorted(pool.map(acquire, range(3)), key=lambda lease: lease.name)
         with pytest.raises(LockHeld, match="all 3 slots"):
-            locks.lock(fence, limit=3, wait=0).acquire()
+            locks.lock(fence, limit=3, wait=0).acquire(guard=False)
         steal(first.name)
         with pytest.raises(LeaseLost):
             first.wrap(pay)(engine, 1)
         second.wrap(pay)(engine, 2)
-        waiter = pool.submit(locks.lock(fence, limit=3).acquire)
+        waiter = pool.submit(locks.lock(fence, limit=3).acquire, guard=False)
         third.release()
         assert waiter.result().name == f"{fence}.slot-3"
     assert waiter.result().release() and second.release()

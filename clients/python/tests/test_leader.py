@@ -183,7 +183,9 @@ def test_loss_of_an_acquired_and_adopted_lock_begins_a_new_term(is_async, others
     locks = Client(engine)
 
     def work(_):
-        inners.append(inner := locks.lock(fence + "inner", *(fence + name for name in others)).acquire())
+        inners.append(
+            inner := locks.lock(fence + "inner", *(fence + name for name in others)).acquire(guard=False)
+        )
         try:
             if len(inners) == 1:
                 sql("select fencegate.force_release(%s)", fence + "inner")
@@ -252,7 +254,7 @@ def test_refusal_that_a_new_term_would_repeat_is_raised(stale, fence, steal):
     async def async_work(lease):
         work(lease)
 
-    outer = locks.lock(fence + "other").acquire()
+    outer = locks.lock(fence + "other").acquire(guard=False)
     with pytest.raises(LeaseLost):
         asyncio.run(locks.lead(fence, async_work)) if "asyncio" in stale else locks.lead(fence, work)
     outer.release()
@@ -456,8 +458,13 @@ def test_thread_without_the_lease_is_reported_once(all_threads, warnings, fence,
             pool.submit(lease.wrap(pay), engine).result()
             pool.submit(fencegate.unguarded()(pay), engine).result()
             pool.submit(pay, other).result()
-            assert reports() == 0
-            list(pool.map(pay, [engine, engine]))
+            pool.submit(pay, engine).result()
+        assert reports() == 0
+        is_leading.set()
+        older_thread.join()
 
+    is_leading = threading.Event()
+    older_thread = threading.Thread(target=lambda: is_leading.wait(60) and (pay(engine), pay(engine)))
+    older_thread.start()
     Client(engine).lead(fence, work, all_threads=all_threads)
     assert reports() == warnings

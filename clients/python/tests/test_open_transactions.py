@@ -255,12 +255,12 @@ def test_own_open_transaction_is_named_where_the_lease_cannot_go_on(engine, fenc
         with locks.lock(fence, ttl=600):
             connection.exec_driver_sql("select 1")
         with pytest.raises(LockHeld, match="a transaction of its last block is open"):
-            locks.lock(fence, fence + "2").acquire()
+            locks.lock(fence, fence + "2").acquire(guard=False)
         with ThreadPoolExecutor() as threads, pytest.raises(LockHeld, match="another client"):
-            threads.submit(locks.lock(fence, wait=0).acquire).result()
+            threads.submit(locks.lock(fence, wait=0).acquire, guard=False).result()
         connection.exec_driver_sql("update invoice set paid = true")
         with pytest.raises(LockHeld, match="a transaction of its last block is open"):
-            locks.lock(fence, wait=0).acquire()
+            locks.lock(fence, wait=0).acquire(guard=False)
         connection.commit()
     with locks.lock(fence, fence + "2", wait=0):
         pass

@@ -26,7 +26,7 @@ for _ in ("before the first query", "after it"):
     connection.cursor().execute("select 1")
 """
 USES: dict[str, Callable[[Client], object]] = {
-    "lock": lambda locks: locks.lock("billing").acquire(),
+    "lock": lambda locks: locks.lock("billing").acquire(guard=False),
     "once": lambda locks: locks.once("billing", 600, pytest.fail),
     "lead": lambda locks: locks.lead("billing", pytest.fail),
     "holder": lambda locks: locks.holder("billing"),

@@ -55,7 +55,7 @@ def use_and_close_client(engine: Any, pool: Any, fence: str, sql: Sql) -> None:
     """Makes a client listen for a release, and then waits until the pool has all its slots back."""
     locks = Client(engine)
     with ThreadPoolExecutor() as threads, Client(URL).lock(fence):
-        waiter = threads.submit(lambda: locks.lock(fence).acquire().release())
+        waiter = threads.submit(lambda: locks.lock(fence).acquire(guard=False).release())
         eventually(lambda: sql(LISTENERS, fence))
     assert waiter.result()
     locks.close()
@@ -92,7 +92,7 @@ def test_connection_that_breaks_costs_no_slot(engine: Any, pool: ConnectionPool,
     with pytest.raises(sa.exc.DBAPIError):
         engine._fencegate.ask_once("select pg_terminate_backend(pg_backend_pid())", {}, 60)
     eventually(lambda: pool.get_stats()["pool_available"] == SIZE)
-    assert locks.lock(fence).acquire().release()
+    assert locks.lock(fence).acquire(guard=False).release()
     locks.close()
 
 
@@ -115,7 +115,7 @@ def test_connection_whose_close_returns_it_is_returned_once(fence: str) -> None:
 
     with RecordingPool(URL, connection_class=ReturningConnection) as pool:
         locks = Client(sa.create_engine(DIALECT, poolclass=NullPool, creator=pool.getconn))
-        assert locks.lock(fence).acquire().release()
+        assert locks.lock(fence).acquire(guard=False).release()
         locks.close()
         assert len(returned) == len(set(returned)) > 0
 

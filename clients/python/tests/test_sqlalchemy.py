@@ -155,14 +155,10 @@ def test_fork(url, fence, driver):
         eventually(lambda: lease._grant.deadline > first)
 
 
-def test_threads_of_the_block_are_not_guarded(engine):
-    "a trap: a thread pool does not inherit the lease. Only a protected table refuses its writes"
-
-    def write(table):
+def test_threads_of_the_block_can_write_a_protected_table(engine):
+    def write():
         with engine.begin() as connection:
-            connection.execute(sa.text(f"update {table} set paid = true"))
+            return connection.execute(sa.text("update billed set paid = true where id = 1")).rowcount
 
     with Client(engine).lock("billed"), ThreadPoolExecutor() as pool:
-        pool.submit(write, "invoice").result()
-        with pytest.raises(sa.exc.DBAPIError, match="has no token"):
-            pool.submit(write, "billed").result()
+        assert pool.submit(write).result() == 1

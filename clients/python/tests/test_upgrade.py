@@ -40,7 +40,7 @@ def test_released_calls_work_and_the_others_name_migrate(released: str) -> None:
         eventually(lambda: lease._grant.deadline > first)
         lease.check()
         raise KeyError
-    assert locks.lock("new", wait=0).acquire().release()
+    assert locks.lock("new", wait=0).acquire(guard=False).release()
     with pytest.raises(fencegate.Error, match="python -m fencegate migrate"):
         locks.once("nightly", 600, list)
     assert "python -m fencegate migrate" in command("history", "nightly", url=released).stderr

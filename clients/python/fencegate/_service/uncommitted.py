@@ -35,8 +35,11 @@ def has_seen_write(lease: Lease) -> bool:
     return has_disconnected_write(lease) or persists(transactions.has_committable_write)
 
 
-def has_uncommitted_write(lease: Lease, database: Database | None) -> bool:
-    """For a job or a leader. Their release would take a write that times out meanwhile for a commit."""
+def has_uncommitted_write(lease: Lease, database: Database | None, ttl: float) -> bool:
+    """For a job or a leader. Their release would take a write that times out meanwhile for a commit.
+
+    A thread that has borrowed the lease gets up to `ttl` for its commit, because the job does not control it.
+    """
     transactions = lease._open_transactions()
 
     def is_uncommitted() -> bool:
@@ -46,16 +49,16 @@ def has_uncommitted_write(lease: Lease, database: Database | None) -> bool:
             return any(each.has_written for each in transactions.rolled_back())
         return usage is Usage.WRITTEN or transactions.has_any_written()
 
-    if persists(is_uncommitted):
+    if persists(is_uncommitted, ttl if transactions.are_left_to_threads() else COMMIT_TIMEOUT):
         return True
     if transactions.rolled_back():
         _warn_of_rollback(lease)
     return False
 
 
-def persists(condition: Callable[[], bool]) -> bool:
+def persists(condition: Callable[[], bool], timeout: float = COMMIT_TIMEOUT) -> bool:
     """Whether the condition outlasts the time that another thread gets for its commit."""
-    end = clock() + COMMIT_TIMEOUT
+    end = clock() + timeout
     while condition():
         if clock() >= end:
             return True

@@ -1,0 +1,54 @@
+"""How long a thread, or a task of an executor, keeps a lease that it has borrowed from its starter.
+
+    the lease's block           a thread                     a task of an executor
+    is open                     is guarded                   is guarded
+    has ended cleanly           goes on without the lease    goes on without the lease
+    has ended after a loss      goes on without the lease    is refused
+
+Work that a block has not waited for may be meant to follow the lock, and an unread future would hide a
+refusal. A thread is not refused after a loss either, because it may be a worker that later serves other code.
+For a lease without a block, the release ends the loans.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from .lease import Lease
+
+_ended: weakref.WeakSet[Lease] = weakref.WeakSet()
+_lost: weakref.WeakSet[Lease] = weakref.WeakSet()
+
+
+class Loan(NamedTuple):
+    lease: Lease
+    is_task: bool
+
+    def lasts(self) -> bool:
+        return self.lease not in _ended or (self.is_task and self.lease in _lost)
+
+
+def end_loans(lease: Lease) -> None:
+    """Call it before the release, so that no borrower begins a transaction under a released token."""
+    if lease._was_lost_in_use():
+        refuse_tasks(lease)
+    _ended.add(lease)
+
+
+def refuse_tasks(lease: Lease) -> None:
+    """Notes that the lease was lost. Sometimes only the release finds that out."""
+    _lost.add(lease)
+
+
+@contextmanager
+def lending_again(lease: Lease) -> Iterator[None]:
+    """For a part of a request that runs after the block of its token, such as a streamed response."""
+    _ended.discard(lease)
+    try:
+        yield
+    finally:
+        end_loans(lease)

@@ -1,0 +1,68 @@
+"""Lends the running code's leases to the threads that it starts, and to the tasks that it gives an executor.
+
+Python passes no context variables to either, so this file wraps `Thread.start` and
+`ThreadPoolExecutor.submit`. loans.py says when a loan ends.
+"""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from types import MethodType
+from typing import Any
+
+from .context import Holdings, holding, lend
+
+Function = Callable[..., Any]
+
+
+@functools.cache
+def let_threads_borrow() -> None:
+    _wrap(threading.Thread, "start", _lending_to_thread)
+    # OpenTelemetry gives Timer a `start` of its own, which skips later changes to that of Thread.
+    if "start" in vars(threading.Timer):
+        _wrap(threading.Timer, "start", _lending_to_thread)
+    _wrap(ThreadPoolExecutor, "submit", _lending_to_task)
+
+
+def _wrap(owner: type, name: str, decorate: Callable[[Function], Function]) -> None:
+    original = getattr(owner, name)
+    setattr(owner, name, functools.wraps(original)(decorate(original)))
+
+
+def _lending_to_thread(start: Function) -> Function:
+    def method(thread: Any, *arguments: Any, **options: Any) -> Any:
+        if loans := lend(is_task=False):
+            run = thread.run
+
+            def run_with_loans(thread: Any) -> None:
+                vars(thread).pop("run", None)  # This breaks a reference cycle.
+                _call_holding(Holdings(loans=loans), run)
+
+            thread.run = MethodType(run_with_loans, thread)  # Sentry expects a method.
+        return start(thread, *arguments, **options)
+
+    return method
+
+
+def _lending_to_task(submit: Function) -> Function:
+    def method(executor: Any, task: Function, /, *arguments: Any, **options: Any) -> Any:
+        loans = lend(is_task=True)
+        if loans and not _has_own_interpreters(executor):
+            task = functools.partial(_call_holding, Holdings(loans=loans), task)
+        # A worker thread that starts now also serves other code, so it must borrow nothing.
+        return _call_holding(Holdings(), submit, executor, task, *arguments, **options)
+
+    return method
+
+
+def _has_own_interpreters(executor: ThreadPoolExecutor) -> bool:
+    """Such an executor pickles its tasks, which share no engine with this interpreter."""
+    return any(base.__name__ == "InterpreterPoolExecutor" for base in type(executor).__mro__)
+
+
+def _call_holding(holdings: Holdings, function: Function, /, *arguments: Any, **options: Any) -> Any:
+    with holding(holdings):
+        return function(*arguments, **options)

@@ -1,0 +1,339 @@
+"""Threads and the tasks of executors borrow the lease of the block that starts them."""
+
+import asyncio
+import contextlib
+import queue
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+from apscheduler.schedulers.background import BackgroundScheduler
+from asgiref.sync import async_to_sync
+from conftest import URL, eventually
+from support import Sql, Steal, pay, python
+
+from fencegate import Client, Lease, LeaseLost, OpenTransaction, held, unguarded
+
+pytestmark = pytest.mark.usefixtures("unpaid")
+PAID = "select array(select id from invoice where paid order by id)"
+FAILURES = "select count(*) from fencegate.history where fence = %s and outcome = 'failed'"
+ENGINE_URL = URL.replace("postgres:", "postgresql+psycopg:")
+
+Work = Callable[[], object]
+
+
+@pytest.fixture
+def engine() -> Iterator[sa.Engine]:
+    yield (engine := sa.create_engine(ENGINE_URL))
+    engine.dispose()
+
+
+@pytest.fixture
+def executor() -> Iterator[ThreadPoolExecutor]:
+    with ThreadPoolExecutor(1) as executor:
+        yield executor
+
+
+def payment(engine: sa.Engine, number: int) -> Work:
+    """The rows tell whether it was refused."""
+
+    def work() -> None:
+        with contextlib.suppress(LeaseLost):
+            pay(engine, number)
+
+    return work
+
+
+def join(thread: threading.Thread) -> None:
+    thread.start()
+    thread.join()
+
+
+def in_subclass(work: Work) -> None:
+    class Worker(threading.Thread):
+        def run(self) -> None:
+            work()
+
+    join(Worker())
+
+
+def in_thread_pool(work: Work) -> None:
+    with ThreadPool(1) as pool:
+        pool.apply(work)
+
+
+def in_new_executor(work: Work) -> None:
+    with ThreadPoolExecutor() as executor:
+        list(executor.map(lambda _: work(), [1]))
+
+
+async def in_executor_of_loop(work: Work) -> None:
+    await asyncio.get_running_loop().run_in_executor(None, work)
+
+
+WAYS: dict[str, Callable[[Work], None]] = {
+    "thread": lambda work: join(threading.Thread(target=work)),
+    "subclass": in_subclass,
+    "timer": lambda work: join(threading.Timer(0, work)),
+    "thread of a thread": lambda work: in_subclass(lambda: in_subclass(work)),
+    "ThreadPool": in_thread_pool,
+    "executor": in_new_executor,
+    "run_in_executor": lambda work: asyncio.run(in_executor_of_loop(work)),
+}
+
+
+class LazyWorker:
+    """A thread that starts at its first use, and then serves any caller, as a log listener does."""
+
+    def __init__(self) -> None:
+        self._queue: queue.Queue[Work] = queue.Queue()
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+
+    def run(self, work: Work) -> None:
+        if not self._thread.is_alive():
+            self._thread.start()
+        self._queue.put(work)
+        self._queue.join()
+
+    def _serve(self) -> None:
+        while True:
+            self._queue.get()()
+            self._queue.task_done()
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_work_writes_until_a_takeover(
+    way: str, engine: sa.Engine, fence: str, steal: Steal, sql: Sql
+) -> None:
+    with pytest.raises(LeaseLost), Client(engine).lock(fence):
+        WAYS[way](payment(engine, 1))
+        steal(fence)
+        WAYS[way](payment(engine, 2))
+        with unguarded():
+            WAYS[way](payment(engine, 3))
+    assert sql(PAID) == [1, 3]
+
+
+@pytest.mark.parametrize("is_older", [False, True], ids=["new worker", "older worker"])
+def test_executor_serves_other_code_during_a_lost_lock(
+    is_older: bool, engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, steal: Steal, sql: Sql
+) -> None:
+    if is_older:
+        executor.submit(int).result()
+    with pytest.raises(LeaseLost), Client(engine).lock(fence):
+        steal(fence)
+        executor.submit(payment(engine, 1)).result()
+        with unguarded():
+            executor.submit(payment(engine, 2)).result()
+    assert sql(PAID) == [2]
+
+
+def in_block(locks: Client, fence: str, work: Work) -> None:
+    with locks.lock(fence):
+        work()
+
+
+def in_failing_block(locks: Client, fence: str, work: Work) -> None:
+    with contextlib.suppress(KeyError), locks.lock(fence):
+        work()
+        raise KeyError
+
+
+def in_block_that_releases(locks: Client, fence: str, work: Work) -> None:
+    with locks.lock(fence) as lease:
+        work()
+        lease.release()
+
+
+def without_block(locks: Client, fence: str, work: Work) -> None:
+    lease = locks.lock(fence).acquire(guard=False)
+    lease.wrap(work)()
+    lease.release()
+
+
+HOLDERS: dict[str, Callable[[Client, str, Work], object]] = {
+    "block": in_block,
+    "failing block": in_failing_block,
+    "block that releases": in_block_that_releases,
+    "acquire": without_block,
+    "job": lambda locks, fence, work: locks.once_for(fence, "2026-01-01", work),
+}
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["held", "lost"])
+@pytest.mark.parametrize("holder", HOLDERS)
+def test_work_that_outlasts_the_lock(
+    holder: str,
+    is_lost: bool,
+    engine: sa.Engine,
+    executor: ThreadPoolExecutor,
+    fence: str,
+    steal: Steal,
+    sql: Sql,
+) -> None:
+    """Only an executor's task is refused, and only after a loss, which the release is the first to see."""
+    worker, has_ended = LazyWorker(), threading.Event()
+
+    def start() -> None:
+        worker.run(int)
+        executor.submit(lambda: has_ended.wait(60) and payment(engine, 1)())
+        if is_lost:
+            steal(fence)
+
+    with contextlib.suppress(LeaseLost):
+        HOLDERS[holder](Client(engine), fence, start)
+    has_ended.set()
+    executor.shutdown()
+    worker.run(payment(engine, 2))
+    assert sql(PAID) == ([2] if is_lost else [1, 2])
+
+
+def test_tasks_that_race_with_the_release_all_write(
+    engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, sql: Sql
+) -> None:
+    locks = Client(engine)
+    for round_trips in [0, 1, 2, 3] * 10:
+        with locks.lock(fence):
+            task = executor.submit(pay, engine, 1)
+            for _ in range(round_trips):
+                locks.holder(fence)
+        assert task.exception() is None
+    assert sql(PAID) == [1]
+
+
+def begin_payment(engine: sa.Engine, executor: ThreadPoolExecutor, before_commit: Work) -> Future[None]:
+    """Returns when the task has written."""
+    has_written = threading.Event()
+
+    def task() -> None:
+        with engine.begin() as connection:
+            connection.exec_driver_sql("update invoice set paid = true where id = 1")
+            has_written.set()
+            before_commit()
+
+    future = executor.submit(task)
+    assert has_written.wait(60)
+    return future
+
+
+def test_open_transaction_of_a_task_delays_the_release(
+    engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, sql: Sql
+) -> None:
+    locks, may_commit = Client(engine), threading.Event()
+    try:
+        with engine.connect() as reader, locks.lock(fence, ttl=600):
+            reader.exec_driver_sql("select 1")
+            task = begin_payment(engine, executor, may_commit.wait)
+        assert locks.holder(fence) is not None
+    finally:
+        may_commit.set()
+    task.result()
+    eventually(lambda: locks.holder(fence) is None)
+    assert (sql(PAID), sql(FAILURES, fence)) == ([1], 0)
+
+
+def test_holders_own_open_write_is_an_error_beside_that_of_a_task(
+    engine: sa.Engine, executor: ThreadPoolExecutor, fence: str
+) -> None:
+    may_commit = threading.Event()
+    try:
+        with engine.connect() as writer, pytest.raises(OpenTransaction), Client(engine).lock(fence):
+            writer.exec_driver_sql("update invoice set paid = true where id = 2")
+            begin_payment(engine, executor, may_commit.wait)
+    finally:
+        may_commit.set()
+
+
+@pytest.mark.parametrize("exactly_once", [False, True])
+def test_job_is_done_although_its_task_commits_late(
+    exactly_once: bool, engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, sql: Sql
+) -> None:
+    def job(lease: Lease) -> Future[None]:
+        if exactly_once:
+            with engine.begin() as connection:
+                lease.complete(connection)
+        # Longer than the client and Postgres wait for the commit of any other transaction.
+        return begin_payment(engine, executor, lambda: sql("select pg_sleep(1.5)"))
+
+    locks = Client(engine)
+    locks.once_for(fence, "2026-01-01", job, exactly_once=exactly_once, ttl=600).value.result()
+    assert sql(PAID) == [1]
+    assert locks.once_for(fence, "2026-01-01", pytest.fail, wait=60).reason == "done"
+
+
+def test_task_can_wait_for_the_lock_that_it_has_borrowed(
+    engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, sql: Sql
+) -> None:
+    locks = Client(engine)
+    with locks.lock(fence):
+        follow_up = executor.submit(locks.lock(fence)(pay), engine, 1)
+        eventually(lambda: sql("select waiting from fencegate.fences where name = %s", fence))
+    follow_up.result(60)
+    assert sql(PAID) == [1]
+
+
+def test_wrap_keeps_a_borrowed_lease_only_for_its_block(
+    engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, sql: Sql
+) -> None:
+    locks = Client(engine)
+    own = locks.lock(fence + "own").acquire(guard=False)
+    with locks.lock(fence) as borrowed:
+        wrapped_held, wrapped_pay = executor.submit(lambda: (own.wrap(held), own.wrap(pay))).result()
+        assert wrapped_held() == (borrowed, own)
+    wrapped_pay(engine, 1)
+    assert (sql(PAID), own.release()) == ([1], True)
+
+
+def test_async_to_sync_leaves_no_loan_in_its_caller(
+    engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, steal: Steal
+) -> None:
+    def request() -> tuple[Lease, ...]:
+        with pytest.raises(LeaseLost), Client(engine).lock(fence):
+            async_to_sync(asyncio.sleep)(0)
+            steal(fence)
+        return held()
+
+    assert executor.submit(request).result() == ()
+
+
+def test_scheduler_of_a_leader_is_guarded(engine: sa.Engine, fence: str, steal: Steal, sql: Sql) -> None:
+    terms: list[Lease] = []
+
+    def run_job(scheduler: Any, number: int) -> None:
+        has_run = threading.Event()
+        scheduler.add_job(lambda: (payment(engine, number)(), has_run.set()), misfire_grace_time=None)
+        assert has_run.wait(60)
+
+    def work(lease: Lease) -> None:
+        terms.append(lease)
+        (scheduler := BackgroundScheduler()).start()
+        run_job(scheduler, len(terms))
+        if len(terms) == 1:
+            sql("select fencegate.force_release(%s)", fence)
+            run_job(scheduler, 9)
+        scheduler.shutdown()
+
+    Client(engine).lead(fence, work)
+    assert sql(PAID) == [1, 2]
+
+
+def test_thread_borrows_nothing_with_all_threads_false(engine: sa.Engine, fence: str) -> None:
+    seen: list[tuple[Lease, ...]] = []
+    Client(engine).lead(fence, lambda: in_subclass(lambda: seen.append(held())), all_threads=False)
+    assert seen == [()]
+
+
+def test_timer_with_a_start_of_its_own_borrows(fence: str) -> None:
+    """OpenTelemetry's instrumentation of threads leaves Timer like this."""
+    program = f"""
+import fencegate, threading
+threading.Timer.start = threading.Thread.start
+with fencegate.Client({URL!r}).lock({fence!r}):
+    (timer := threading.Timer(0, lambda: print(len(fencegate.held())))).start()
+    timer.join()
+"""
+    assert python(program).communicate()[0] == "1\n"
