@@ -84,6 +84,7 @@ ONLY_IN_AUTOCOMMIT = {
     "do that commits": f"do $$ begin commit; {INSERT}; end $$",
     "index concurrently": "create index concurrently made_index on indexed (n)",
 }
+WRITE_AFTER_A_COMMIT = ["after commit", "after a hidden commit", "procedure that commits", "do that commits"]
 
 # In autocommit, their query runs during the commit.
 CURSORS_WITH_HOLD = ["server cursor", "server cursor that writes a large object", "iterator"]
@@ -348,6 +349,12 @@ def statements(*, autocommit: bool, scripts: bool = True) -> dict[str, str]:
     return STATEMENTS | (SCRIPTS if scripts else {}) | (ONLY_IN_AUTOCOMMIT if autocommit else {})
 
 
+def guardable(column: str, texts: dict[str, str]) -> dict[str, str]:
+    """test_pooled_scripts.py shows that the others are rejected behind a pooler."""
+    rejected = WRITE_AFTER_A_COMMIT if "PgBouncer" in column else ()
+    return {name: text for name, text in texts.items() if name not in rejected}
+
+
 @pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 @pytest.mark.parametrize("column", COLUMNS)
@@ -368,7 +375,7 @@ def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool, column: str) ->
         with Session(engine) as session, session.begin():
             session.execute(sa.text(INSERT))
 
-    for name, text in statements(autocommit=autocommit).items():
+    for name, text in guardable(column, statements(autocommit=autocommit)).items():
         judge.run(locks, name, lambda: by_engine(text))  # noqa: B023
     ways = PSYCOPG if driver == "psycopg" else PSYCOPG2 | ({} if autocommit else ONLY_IN_A_TRANSACTION)
     for name, way in ways.items():
@@ -395,9 +402,12 @@ def test_sqlalchemy_async(judge: Judge, driver: str, autocommit: bool, column: s
 
     async def main() -> None:
         # SQLAlchemy prepares each statement for asyncpg, and that takes no scripts.
-        for name, text in statements(autocommit=autocommit, scripts=driver != "asyncpg").items():
+        texts = statements(autocommit=autocommit, scripts=driver != "asyncpg")
+        for name, text in guardable(column, texts).items():
             await judge.run_async(locks, name, lambda: by_engine(text))  # noqa: B023
-        scripts = {name: lambda c, text=text: c.execute(text) for name, text in SCRIPTS.items()}
+        scripts = {
+            name: lambda c, text=text: c.execute(text) for name, text in guardable(column, SCRIPTS).items()
+        }
         for name, way in (ASYNCPG | scripts if driver == "asyncpg" else ASYNC_PSYCOPG).items():
             await judge.run_async(locks, name, lambda: by_driver(way))  # noqa: B023
         await engine.dispose()
@@ -666,7 +676,7 @@ def test_takeover_ends_a_statement_that_spans_transactions(judge: Judge, driver:
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 def test_behind_a_pooler(judge: Judge, driver: str, caplog: pytest.LogCaptureFixture) -> None:
-    """A session cannot be guarded there, so its statement is checked at the start, with a warning."""
+    """A session cannot be guarded there. test_pooled_scripts.py has the statements that commit."""
     engine = make_engine(driver, autocommit=True, url=os.environ["PGBOUNCER_URL"])
     locks = Client(engine)
 
@@ -679,10 +689,9 @@ def test_behind_a_pooler(judge: Judge, driver: str, caplog: pytest.LogCaptureFix
     for name in ("insert", "function", "do"):
         judge.run(locks, name, lambda: write(STATEMENTS[name]))  # noqa: B023
     assert "is checked only at the start" not in caplog.text
-    for name, text in ONLY_IN_AUTOCOMMIT.items():
-        judge.run(locks, name, lambda: write(text))  # noqa: B023
+    judge.run(locks, "index concurrently", lambda: write(ONLY_IN_AUTOCOMMIT["index concurrently"]))
     assert judge.faults == []
-    assert caplog.text.count("is checked only at the start") == len(ONLY_IN_AUTOCOMMIT)
+    assert caplog.text.count("is checked only at the start") == 1
 
 
 @pytest.mark.parametrize("cache", [100, 0], ids=["cache", "no cache"])
