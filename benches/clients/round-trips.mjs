@@ -27,7 +27,7 @@ const orders = {
   },
 
   async lock() {
-    lease = await locks.lock(randomUUID(), { ttl: 600_000 })
+    lease = await locks.lock(randomUUID(), { ttl: 600_000, guard: false })
   },
 }
 

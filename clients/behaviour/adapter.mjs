@@ -201,17 +201,18 @@ const commands = {
       limit: options.limit && Number(options.limit),
       maxHold: options.max_hold && Number(options.max_hold),
       signal: interruption.signal,
+      guard: false,
     })
     return 'held'
   },
 
   async nest(ttl, wait, name) {
-    await lease.wrap(() => locks.lock(name, { ttl: Number(ttl), wait: Number(wait) }))()
+    await lease.wrap(() => locks.lock(name, { ttl: Number(ttl), wait: Number(wait), guard: false }))()
     return 'held'
   },
 
   async crowd(...names) {
-    const arrivals = names.map((name) => locks.lock(name).then((own) => own.release()))
+    const arrivals = names.map((name) => locks.lock(name, { guard: false }).then((own) => own.release()))
     endOfCrowd = Promise.all(arrivals).then(() => 'released', answerTo)
     return 'started'
   },

@@ -4,7 +4,7 @@ import { after, test } from 'node:test'
 import { Client, LeaseLost } from 'fencegate'
 import knex from 'knex'
 import pg from 'pg'
-import { fence, isHeld, isPaid, one, other, until, url, warningsOf } from './setup.js'
+import { fence, isPaid, one, other, url } from './setup.js'
 
 const pool = new pg.Pool({ connectionString: url })
 const locks = new Client(pool)
@@ -26,23 +26,27 @@ for (const number of [process.pid, BigInt(process.pid)]) {
   })
 }
 
-test('take with work rejects an array before it takes anything', async () => {
+test('take rejects an array before it takes anything', async () => {
   const name = fence()
-  await assert.rejects(
-    locks.take([name, 'b'] as never, confirmed, () => pay(1)),
-    TypeError,
-  )
+  const names = [name, 'b'] as never
+  for (const call of [locks.take(names, confirmed, () => pay(1)), locks.take(names, confirmed)])
+    await assert.rejects(call, /^TypeError: .* must not be an array/)
   assert.equal(await one('select count(*)::int from fencegate.fences where strpos(name, $1) > 0', [name]), 0)
 })
 
-test('take without work warns of an array, and its lease guards writes', async (t) => {
-  await other.query('update invoice set paid = false')
-  const [warnings, name] = [warningsOf(t), fence()]
-  const lease = await locks.take([name, 'b'] as never, confirmed)
-  await lease.wrap(pay)(1)
-  assert.deepEqual([await isPaid(1), await isHeld(`{"${name}","b"}`)], [true, true])
-  assert.equal(await lease.release(), true)
-  await until(() => warnings.some((warning) => warning.includes('fences none')))
+test('an option in another spelling is an error', async () => {
+  assert.throws(
+    () => new Client(pool, { require_lease: true } as never),
+    /^TypeError: .* write "requireLease"/,
+  )
+  const job = locks.onceFor(fence(), '2026-01-01', { exactly_once: true } as never, () => assert.fail())
+  await assert.rejects(job, /^TypeError: .* write "exactlyOnce"/)
+})
+
+test('options may come from a larger object, which may also have another spelling', async () => {
+  const settings = { cron: '0 3 * * *', max_hold: 60_000 }
+  const options = { ...settings, maxHold: settings.max_hold }
+  assert.equal(await locks.lock(fence(), options, () => 7), 7)
 })
 
 test('the other calls reject a number as the name', async () => {

@@ -1,12 +1,26 @@
-/** The end of an `await using` block. */
+/** `lock` without a function, and the end of its `await using` block. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'fencegate'
 import pg from 'pg'
+import postgres from 'postgres'
 import { startProxy } from './proxy.js'
 import { fence, isHeld, isPaid, other, until, url, warningsOf } from './setup.js'
 
 const PAY = 'update invoice set paid = true where id = 1'
+
+test('lock without a function needs a confirmation if it leaves a pool unguarded', async (t) => {
+  const [pool, sql, name] = [new pg.Pool({ connectionString: url }), postgres(url), fence()]
+  const [locks, withoutPool] = [new Client(pool), new Client(sql)]
+  t.after(() => Promise.all([locks.close(), withoutPool.close(), pool.end()]).then(() => sql.end()))
+  for (const options of [undefined, { ttl: 600_000 }])
+    await assert.rejects(locks.lock(name, options), /^TypeError: .* guards no writes.*guard: false/)
+  assert.equal(await isHeld(name), false)
+  assert.equal(await (await withoutPool.lock(name)).release(), true)
+  const strict = new Client(pool, { requireLease: true })
+  t.after(() => strict.close())
+  assert.equal(await (await strict.lock(name)).release(), true)
+})
 
 test('an outage of the release after committed work is only a warning', async (t) => {
   await other.query('update invoice set paid = false')
@@ -15,7 +29,7 @@ test('an outage of the release after committed work is only a warning', async (t
   const locks = new Client(pool)
   t.after(() => Promise.all([locks.close(), pool.end()]))
   {
-    await using lease = await locks.lock(name, { ttl: 600_000 })
+    await using lease = await locks.lock(name, { ttl: 600_000, guard: false })
     await lease.wrap(() => pool.query(PAY))()
     proxy.cut(true)
   }
@@ -32,7 +46,7 @@ test('a write that is left open is an error', async (t) => {
   t.after(() => Promise.all([locks.close(), pool.end()]))
   const connection = await pool.connect()
   await assert.rejects(async () => {
-    await using lease = await locks.lock(fence())
+    await using lease = await locks.lock(fence(), { guard: false })
     await connection.query('begin')
     await lease.wrap(() => connection.query(PAY))()
   }, /still open/)

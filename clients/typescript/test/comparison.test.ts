@@ -107,6 +107,8 @@ for (const [route, address] of Object.entries({
     for (const [name, program] of Object.entries(programs)) {
       // This pooler does not keep prepared statements.
       if (address !== url && name === 'a named statement') continue
+      // ways.test.ts shows that these are rejected there.
+      if (address !== url && name in WAYS_ACROSS_TRANSACTIONS) continue
       test(name, async () => {
         const observe = async () => {
           await other.query('update invoice set paid = false')

@@ -26,7 +26,7 @@ test('a waiter does not take the only connection from a holder, to listen on it'
   const locks = await clientWithLimit(t, 1)
   const [held, wanted] = [fence(), fence()]
   const token = await one("select fencegate.acquire($1, '1 h')", [wanted])
-  const lease = await locks.lock(held, { ttl: 4000 })
+  const lease = await locks.lock(held, { ttl: 4000, guard: false })
   const waiter = locks.lock(wanted, () => 'granted')
   await until(async () => (await hasOutlastedTtl(held)) || !(await isHeld(held)))
   assert.equal(await isHeld(held), true)
@@ -37,6 +37,6 @@ test('a waiter does not take the only connection from a holder, to listen on it'
 
 test('a client without any connection reports the limit', async (t) => {
   const locks = await clientWithLimit(t, 0)
-  const attempts = [fence(), fence(), fence()].map((name) => locks.lock(name, { wait: 0 }))
+  const attempts = [fence(), fence(), fence()].map((name) => locks.lock(name, { wait: 0, guard: false }))
   await Promise.all(attempts.map((attempt) => assert.rejects(attempt, { code: '53300' })))
 })

@@ -49,7 +49,9 @@ test('a burst waits its turn, and its leases share a few connections and renewal
   const { seen, locks } = observed()
   const [prefix, count] = [fence(), Number(process.env['LOCKS'] ?? 1000)]
   const names = Array.from({ length: count }, (_, place) => `${prefix}-${place}`)
-  const leases = await Promise.all(names.map((name) => locks.lock(name, { ttl: 9000, wait: 0 })))
+  const leases = await Promise.all(
+    names.map((name) => locks.lock(name, { ttl: 9000, wait: 0, guard: false })),
+  )
   const unrenewed = `select count(*)::int from fencegate.fences
     where starts_with(name, $1) and expires_at < granted_at + interval '11 s'`
   await steal(`${prefix}-7`)
@@ -68,7 +70,7 @@ test('a release by another client ends the pause of a waiter', async () => {
   const { seen, locks: waiting } = observed((text, [row]) => {
     if (row && text.includes('acquire_many')) row[1] = 3_600_000
   })
-  const lease = await locks.lock(fence())
+  const lease = await locks.lock(fence(), { guard: false })
   const next = waiting.lock(lease.name, { signal: AbortSignal.timeout(30_000) }, () => 'held')
   await until(() => seen.texts.includes('listen fencegate'))
   // Its place in the queue has to last as long as its pause.
@@ -103,7 +105,8 @@ test('an exit releases the locks, and the history says how it ended', async (t) 
   const endings = { '': 'released', 'process.exit(0)': 'released', 'throw new Error()': 'failed' }
   for (const [ending, outcome] of Object.entries(endings)) {
     const names = [fence(), fence()]
-    const acquire = (name: string) => `await locks.lock('${name}', { ttl: 600_000, once: 100 })\n`
+    const acquire = (name: string) =>
+      `await locks.lock('${name}', { ttl: 600_000, once: 100, guard: false })\n`
     await startProgram(t, names.map(acquire).join('') + ending).exit
     for (const name of names) {
       await until(async () => !(await isHeld(name)))
@@ -138,35 +141,26 @@ test('arguments that are no options get no warning', async (t) => {
   assert.deepEqual(warnings, [])
 })
 
-test('options after the function get one warning', async (t) => {
-  const warnings = warningsOf(t)
-  const [work, options] = [() => 7, { label: 'nightly' }]
-  await using lease = await locks.lock(fence())
-  for (let call = 0; call < 2; call++) {
-    assert.equal(await callUntyped('lock', fence(), work, options), 7)
-    assert.equal(await callUntyped('take', fence(), { number: 1 }, work, options), 7)
-    assert.equal(await callUntyped('adopt', lease.name, lease.token, work, options), 7)
-    callUntyped('route', fence, work, options)
-    // These take the options for the work.
-    await assert.rejects(callUntyped('once', fence(), 1000, work, options) as Promise<unknown>, TypeError)
-    await assert.rejects(
-      callUntyped('onceFor', fence(), new Date(), work, options) as Promise<unknown>,
-      TypeError,
-    )
-    await assert.rejects(callUntyped('lead', fence(), work, options) as Promise<unknown>, TypeError)
-  }
-  assert.deepEqual(
-    warnings.map((text) => text.split(':')[0]),
-    ['lock', 'take', 'adopt', 'route', 'once', 'onceFor', 'lead'].map(
-      (call) => `${call} ignores options that follow its function`,
-    ),
-  )
+test('options after the function are an error, and no work runs', async () => {
+  const [work, options] = [() => assert.fail('the work has run'), { label: 'nightly' }]
+  const error = /^TypeError: \w+ would ignore options that follow its function/
+  const calls: [keyof Client, ...unknown[]][] = [
+    ['lock', fence()],
+    ['take', fence(), { number: 1 }],
+    ['adopt', fence(), `1-${'0'.repeat(32)}`],
+    ['once', fence(), 1000],
+    ['onceFor', fence(), new Date()],
+    ['lead', fence()],
+  ]
+  for (const call of calls)
+    await assert.rejects(callUntyped(...call, work, options) as Promise<unknown>, error)
+  assert.throws(() => callUntyped('route', fence, work, options), error)
 })
 
 test('a release does not wait for acquisitions', async (t) => {
   const crowd = Array.from({ length: 6 }, fence)
   await locks.lock(crowd, () => undefined)
-  const holder = await locks.lock(fence(), { ttl: 600_000 })
+  const holder = await locks.lock(fence(), { ttl: 600_000, guard: false })
   const slow = new pg.Client({ connectionString: url })
   await slow.connect()
   t.after(() => slow.end())
@@ -187,7 +181,10 @@ test('a waiter names the service of a holder whose lock has no end', async (t) =
   const warnings = warningsOf(t)
   const name = fence()
   await one("select fencegate.take($1, service => 'redis')", [name])
-  await assert.rejects(locks.lock(name, { wait: 0 }), { code: 'LOCK_HELD', message: /redis.*force_release/ })
+  await assert.rejects(locks.lock(name, { wait: 0, guard: false }), {
+    code: 'LOCK_HELD',
+    message: /redis.*force_release/,
+  })
   const next = locks.lock(name, () => 'held')
   await until(() => warnings.some((text) => /redis.*force_release/.test(text)))
   await one('select fencegate.force_release($1)', [name])
@@ -196,16 +193,16 @@ test('a waiter names the service of a holder whose lock has no end', async (t) =
 
 test('the end of a wait names the holders', async () => {
   const [name, slots] = [fence(), fence()]
-  await using lease = await locks.lock(name, { label: 'a\x1b[2J' })
+  await using lease = await locks.lock(name, { label: 'a\x1b[2J', guard: false })
   // The second one waits behind the first, and never sends an acquisition.
-  const calls = [400, 100].map((wait) => locks.lock(lease.name, { wait }))
+  const calls = [400, 100].map((wait) => locks.lock(lease.name, { wait, guard: false }))
   const message = String.raw`another client holds the lock "${name}": held by "a\u001b[2J"`
   await Promise.all(calls.map((call) => assert.rejects(call, { code: 'LOCK_HELD', message })))
   const holders = [
-    await locks.lock(slots, { limit: 2, label: 'b' }),
-    await locks.lock(slots, { limit: 2, label: 'c' }),
+    await locks.lock(slots, { limit: 2, label: 'b', guard: false }),
+    await locks.lock(slots, { limit: 2, label: 'c', guard: false }),
   ]
-  await assert.rejects(locks.lock(slots, { limit: 2, wait: 100 }), /held by "b", "c"$/)
+  await assert.rejects(locks.lock(slots, { limit: 2, wait: 100, guard: false }), /held by "b", "c"$/)
   await Promise.all(holders.map((holder) => holder.release()))
 })
 
@@ -231,7 +228,10 @@ test('a new lock drops an inherited lease that was released, but not one that wa
   await other.query('update invoice set paid = false')
   const pay = (id: number) =>
     locks.lock(fence(), () => pool.query('update invoice set paid = true where id = $1', [id]))
-  const [released, lost] = [await locks.lock(fence()), await locks.lock(fence())]
+  const [released, lost] = [
+    await locks.lock(fence(), { guard: false }),
+    await locks.lock(fence(), { guard: false }),
+  ]
   await steal(lost.name)
   assert.deepEqual([await released.release(), await lost.release()], [true, false])
   await released.wrap(pay)(1)
@@ -245,8 +245,8 @@ test('a second copy of the package shares errors and the guard', async () => {
   const copy = (await import(path)) as typeof import('fencegate')
   assert.notEqual(copy.LockHeld, LockHeld)
   const second = new copy.Client(pool)
-  await using lease = await second.lock(fence())
-  await assert.rejects(second.lock(lease.name, { wait: 0 }), LockHeld)
+  await using lease = await second.lock(fence(), { guard: false })
+  await assert.rejects(second.lock(lease.name, { wait: 0, guard: false }), LockHeld)
   await steal(lease.name)
   await assert.rejects(lease.wrap(() => pool.query('update invoice set paid = true'))(), LeaseLost)
   assert.ok(!(new LockHeld([]) instanceof LeaseLost || new LockHeld([]) instanceof class extends LockHeld {}))
@@ -273,7 +273,7 @@ test('on an older schema released calls work, and the others name migrate', asyn
     await until(async () => (await pool.query(isRenewed)).rowCount)
     lease.signal.throwIfAborted()
   })
-  await assert.rejects(locks.lock('old', { limit: 2 }), /npx fencegate migrate/)
+  await assert.rejects(locks.lock('old', { limit: 2, guard: false }), /npx fencegate migrate/)
   assert.deepEqual(await migrate(), [0, 'the schema fencegate is up to date'])
   await locks.lock('old', { limit: 2 }, () => undefined)
   await Promise.all([pool.end(), locks.close()])

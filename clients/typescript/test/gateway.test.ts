@@ -76,9 +76,9 @@ for (const service of ['etcd', 'zookeeper']) {
     test('the second gateway renews and releases when the first is gone', async (t) => {
       const proxy = await startProxy(t, servers.GATEWAY_URL)
       const locks = new Client(pool, options([proxy.url, servers.OTHER_GATEWAY_URL]))
-      const lease = await locks.lock(fence(), { ttl: 3000 })
+      const lease = await locks.lock(fence(), { ttl: 3000, guard: false })
       // Only a release frees this lock in time, even though ZooKeeper shortens the ttl.
-      const lasting = await locks.lock(fence(), { ttl: 3_600_000 })
+      const lasting = await locks.lock(fence(), { ttl: 3_600_000, guard: false })
       proxy.cut(true)
       await assert.rejects(others.lock(lease.name, { wait: 4000 }), LockHeld)
       lease.signal.throwIfAborted()
@@ -100,7 +100,7 @@ for (const service of ['etcd', 'zookeeper']) {
     test('a gateway whose TLS handshake is only slow grants a lease', async (t) => {
       const proxy = await startProxy(t, servers.GATEWAY_URL)
       proxy.delay(5500)
-      const lease = await new Client(pool, options(proxy.url)).lock(fence(), { ttl: 120_000 })
+      const lease = await new Client(pool, options(proxy.url)).lock(fence(), { ttl: 120_000, guard: false })
       proxy.delay(0)
       assert.equal(await lease.release(), true)
     })
@@ -109,7 +109,7 @@ for (const service of ['etcd', 'zookeeper']) {
       const proxy = await startProxy(t, servers.GATEWAY_URL)
       // Once for the handshake, and once for the response.
       proxy.delay(700)
-      const lease = await new Client(pool, options(proxy.url)).lock(fence(), { ttl: 4000 })
+      const lease = await new Client(pool, options(proxy.url)).lock(fence(), { ttl: 4000, guard: false })
       proxy.delay(0)
       assert.equal(await lease.release(), true)
     })
@@ -117,7 +117,7 @@ for (const service of ['etcd', 'zookeeper']) {
     test('several locks are kept while one is awaited, and given back after a failure', async () => {
       const [a, b] = [`a${fence()}`, `b${fence()}`]
       const lease = await others.lock(b)
-      await assert.rejects(locks.lock([b, a], { wait: 100 }), LockHeld)
+      await assert.rejects(locks.lock([b, a], { wait: 100, guard: false }), LockHeld)
       await others.lock(a, { wait: 10_000 }, () => undefined)
       const both = locks.lock([b, a], { ttl: 2000 }, ({ tokens }) => Object.keys(tokens))
       await until(async () => (await fences(a))[0]?.held)
@@ -141,8 +141,11 @@ for (const service of ['etcd', 'zookeeper']) {
       const name = fence()
       assert.deepEqual(await locks.once(name, 60_000, () => 7), { ran: true, value: 7 })
       assert.deepEqual(await others.once(name, 60_000, () => 8), { ran: false })
-      const [first, second] = [await locks.lock(name, { limit: 2 }), await others.lock(name, { limit: 2 })]
-      await assert.rejects(locks.lock(name, { limit: 2, wait: 0 }), LockHeld)
+      const [first, second] = [
+        await locks.lock(name, { limit: 2, guard: false }),
+        await others.lock(name, { limit: 2 }),
+      ]
+      await assert.rejects(locks.lock(name, { limit: 2, wait: 0, guard: false }), LockHeld)
       const third = locks.lock(name, { limit: 2 }, (lease) => lease.name)
       await second.release()
       assert.equal(await third, second.name)
@@ -220,11 +223,14 @@ for (const service of ['etcd', 'zookeeper']) {
 
     test('errors name the remedy, and show no key', async () => {
       const { GATEWAY_URL: gateway, GATEWAY_API_KEY: apiKey } = servers
-      await assert.rejects(new Client(pool, { gateway, apiKey }).lock(fence()), (error) => {
+      await assert.rejects(new Client(pool, { gateway, apiKey }).lock(fence(), { guard: false }), (error) => {
         return /tls\.ca/.test(String(error)) && !inspect(error, { depth: 9 }).includes(apiKey)
       })
       const stranger = new Client(pool, { ...options(gateway), apiKey: 'wrong' })
-      await assert.rejects(stranger.lock(fence()), { name: 'GatewayError', problem: 'unauthenticated' })
+      await assert.rejects(stranger.lock(fence(), { guard: false }), {
+        name: 'GatewayError',
+        problem: 'unauthenticated',
+      })
     })
   })
 }

@@ -52,14 +52,16 @@ test('once runs one call in a period, and the history keeps how it ended', async
   )
   await assert.rejects(locks.once(name, 60_000, fail), /inner/)
   assert.deepEqual(await others.once(name, 60_000, () => assert.fail()), { ran: false })
-  await assert.rejects(locks.lock(name, { once: 60_000, wait: 0 }), LockHeld)
+  await assert.rejects(locks.lock(name, { once: 60_000, wait: 0, guard: false }), LockHeld)
   assert.deepEqual(await outcomes(name), ['released', 'failed'])
 })
 
 test('limit has that many holders, and one that lost its slot does not disturb the others', async () => {
   await other.query('update invoice set paid = false')
   const name = fence()
-  const calls = await Promise.allSettled([1, 2, 3, 4].map(() => locks.lock(name, { limit: 3, wait: 0 })))
+  const calls = await Promise.allSettled(
+    [1, 2, 3, 4].map(() => locks.lock(name, { limit: 3, wait: 0, guard: false })),
+  )
   const leases = calls.flatMap((call) => (call.status === 'fulfilled' ? [call.value] : []))
   assert.deepEqual(
     leases.map((lease) => lease.name).sort(),
@@ -293,14 +295,17 @@ test('a leader whose pool is exhausted or has ended is not restarted', async () 
 test('a limit or a period that is not above zero is named', async () => {
   for (const value of [0, -1]) {
     for (const option of ['limit', 'once', 'maxHold']) {
-      await assert.rejects(locks.lock(fence(), { [option]: value }), new RegExp(`^RangeError: ${option} `))
+      await assert.rejects(
+        locks.lock(fence(), { [option]: value, guard: false }),
+        new RegExp(`^RangeError: ${option} `),
+      )
     }
     await assert.rejects(
       locks.once(fence(), value, () => undefined),
       /^RangeError: period /,
     )
   }
-  await assert.rejects(locks.lock([fence(), fence()], { limit: 2 }), /limit cannot be combined/)
+  await assert.rejects(locks.lock([fence(), fence()], { limit: 2, guard: false }), /limit cannot be combined/)
   await assert.rejects(
     locks.lead('a/b', () => undefined),
     { code: 'ZF004' },
@@ -333,7 +338,7 @@ test('a leader keeps its process alive, and hands over at once when it is stoppe
     await locks.lead('${name}', { ttl: 600_000, signal: stop.signal }, ({ signal }) => once(signal, 'abort'))`
   const leader = startProgram(t, source)
   await until(() => isHeld(name))
-  await assert.rejects(locks.lock(name, { wait: 300 }), LockHeld)
+  await assert.rejects(locks.lock(name, { wait: 300, guard: false }), LockHeld)
   leader.process.kill('SIGTERM')
   assert.deepEqual([await leader.exit, await isHeld(name)], [0, false])
 })
@@ -346,7 +351,7 @@ test('status and history show holders, outcomes and refused writes', async (t) =
   )
   assert.match((await npx(t, 'protect', 'invoice', '--fence', name)).join(), /^2,.*need the program/s)
   await locks.once(name, 100, () => undefined)
-  const lease = await locks.lock(name, { label: 'a\x1b[2J', wait: 5000 })
+  const lease = await locks.lock(name, { label: 'a\x1b[2J', wait: 5000, guard: false })
   assert.match((await npx(t, 'status'))[1], new RegExp(String.raw`${name} +2 +a\ufffd\[2J `))
   await steal(name)
   for (const id of [1, 2, 3]) await assert.rejects(lease.wrap(pay)(id), LeaseLost)

@@ -1,32 +1,8 @@
-/** Runs on a Bun before 1.4. The client must warn, and the remedy that it names must work. */
+/** Runs on a Bun before 1.4, which can lose the lease. The client must refuse to guard a pool there. */
 import assert from 'node:assert/strict'
-import { randomUUID } from 'node:crypto'
-import { drizzle } from 'drizzle-orm/node-postgres'
-import { pgTable, text } from 'drizzle-orm/pg-core'
-import { Client, LeaseLost } from 'fencegate'
+import { Client } from 'fencegate'
 import pg from 'pg'
 
-const warnings: string[] = []
-process.on('warning', ({ message }) => warnings.push(message))
-
-const newPool = () => new pg.Pool({ connectionString: process.env['DATABASE_URL'] })
-const [pool, operator] = [newPool(), newPool()]
-const [locks, second] = [new Client(pool), new Client(newPool())]
-const db = drizzle(pool)
-const payment = pgTable('payment', { way: text() })
-await operator.query('create table payment (way text)')
-
-async function pay(): Promise<unknown> {
-  await db.select().from(payment)
-  return await db.insert(payment).values({ way: 'awaited' })
-}
-
-const name = randomUUID()
-const staleWork = async () => {
-  await operator.query('select fencegate.force_release($1)', [name])
-  await pay()
-}
-await assert.rejects(locks.lock(name, staleWork), LeaseLost)
-assert.equal((await operator.query('select from payment')).rowCount, 0)
-assert.equal(warnings.filter((warning) => /Bun 1\.4.*return await/.test(warning)).length, 1)
-await Promise.all([locks.close(), second.close(), pool.end(), operator.end()])
+assert.throws(() => new Client(new pg.Pool()), /stale holder could write: upgrade to Bun 1\.4/)
+// It guards no pool, and so does not depend on the context.
+await new Client(undefined, { gateway: 'http://127.0.0.1' }).close()

@@ -50,7 +50,7 @@ for (const isTraced of [false, true]) {
         test(`${name} under a lost lock, ${staleFirst ? 'before' : 'after'} one without a lock`, async () => {
           if (isTraced) new PrismaInstrumentation().enable()
           await other.query('update invoice set paid = false')
-          const lease = await clients.pool.lock(fence())
+          const lease = await clients.pool.lock(fence(), { guard: false })
           await steal(lease.name)
           const start = meetingPoint()
           const calls = [() => write(1, start), () => assert.rejects(lease.wrap(write)(2, start))]

@@ -23,7 +23,11 @@ async function outlast(t: TestContext, locks: Client, proxy: Proxy, fault: () =>
   const leases: Lease[] = []
   // The leases are due at different times, so that one batch cannot renew them all.
   for (; leases.length < LEASES; await sleep(200)) {
-    leases.push(...(await Promise.all(Array.from({ length: 10 }, () => locks.lock(fence(), { ttl: TTL })))))
+    leases.push(
+      ...(await Promise.all(
+        Array.from({ length: 10 }, () => locks.lock(fence(), { ttl: TTL, guard: false })),
+      )),
+    )
   }
   fault()
   await sleep(TTL)

@@ -1,12 +1,10 @@
 /** Handlers of `route` that read their body by events, or hold a lock of their own. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
-import { readFile } from 'node:fs/promises'
 import { createServer, request, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { finished, PassThrough } from 'node:stream'
 import { after, beforeEach, test, type TestContext } from 'node:test'
-import { runInNewContext } from 'node:vm'
 import express from 'express'
 import { Client, LeaseLost, unguarded } from 'fencegate'
 import pg from 'pg'
@@ -31,7 +29,7 @@ async function serve(t: TestContext, handler: Handler): Promise<string> {
 
 /** Ends the body after the handler has returned. Returns whether the write at that end was stored. */
 async function postSlowly(t: TestContext, isStale: boolean, read: Reader, middleware?: Reader) {
-  await using lease = await locks.lock(fence())
+  await using lease = await locks.lock(fence(), { guard: false })
   let hasReturned = false
   let write: Promise<unknown> | undefined
   const onEnd = () => (write = pay().catch((error) => assert.ok(error instanceof LeaseLost)))
@@ -89,26 +87,42 @@ test("a middleware's listener on the response gets no token from a late body", a
   assert.equal(await postSlowly(t, true, respond, audit), true)
 })
 
-test("the manual's audit middleware keeps its row after the caller's release", async (t) => {
-  const page = await readFile(new URL('../../../../docs/passing-a-token.md', import.meta.url), 'utf8')
-  const recipe = /^app\.use\(.*?(?=```)/ms.exec(page)?.[0] ?? assert.fail('the page has no middleware')
-  const withoutRemedy = (work: () => unknown) => work()
-  for (const wrapper of [withoutRemedy, unguarded]) {
-    const lease = await locks.lock(fence())
+for (const event of ['finish', 'close']) {
+  test(`a middleware's listener for ${event} keeps its row after the caller's release`, async (t) => {
+    const lease = await locks.lock(fence(), { guard: false })
     const app = express()
     let write: Promise<unknown> | undefined
-    const audit = () => (write = lease.release().then(pay))
-    runInNewContext(recipe, { app, audit, unguarded: wrapper })
+    app.use((_request, response, next) => {
+      response.once(event, () => void (write = lease.release().then(pay)))
+      next()
+    })
     app.use(locks.route(lease.name, (_request, response) => response.end()))
     await fetch(await serve(t, app), { headers: lease.headers })
     await until(() => write !== undefined)
-    await write?.catch((error) => assert.ok(error instanceof LeaseLost))
-    assert.equal(await isPaid(1), wrapper === unguarded)
-  }
+    await write
+    assert.equal(await isPaid(1), true)
+  })
+}
+
+test("a middleware's listeners keep their order, and can be removed", async (t) => {
+  await using lease = await locks.lock(fence(), { guard: false })
+  const calls: string[] = []
+  const address = await serve(t, (request, response) => {
+    const removed = () => calls.push('removed')
+    response.on('finish', () => calls.push('first')).on('finish', removed)
+    response.once('finish', removed).once('finish', () => calls.push('last'))
+    return locks.route(lease.name, () => response.off('finish', removed).off('finish', removed).end())(
+      request,
+      response,
+    )
+  })
+  await fetch(address, { headers: lease.headers })
+  await until(() => calls.includes('last'))
+  assert.deepEqual(calls, ['first', 'last'])
 })
 
 test("the loss of a handler's own lock is a 412 only if the request's token is stale, too", async (t) => {
-  await using lease = await locks.lock(fence())
+  await using lease = await locks.lock(fence(), { guard: false })
   const route = locks.route(lease.name, (request) =>
     locks.lock(fence(), async ({ name }) => {
       await steal(name)

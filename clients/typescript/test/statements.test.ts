@@ -14,7 +14,7 @@ const locks = new Client(pool)
 after(() => Promise.all([pool.end(), locks.close()]))
 
 async function lostLease(client = locks): Promise<Lease> {
-  const lease = await client.lock(fence())
+  const lease = await client.lock(fence(), { guard: false })
   await steal(lease.name)
   return lease
 }
@@ -64,7 +64,7 @@ describe('after the lock was lost', () => {
 
   test('a rollback to a savepoint that gave the fence up does not let a write pass', async () => {
     await other.query('update invoice set paid = false')
-    const lease = await locks.lock(fence())
+    const lease = await locks.lock(fence(), { guard: false })
     const client = await pool.connect()
     await client.query('begin; savepoint a')
     await under(lease, async () => {
@@ -146,9 +146,42 @@ describe('statements that span transactions', () => {
     })
   }
 
+  const PAY = 'update invoice set paid = true where id = 1'
+
+  for (const script of [
+    `begin; ${PAY}; commit`,
+    `begin isolation level serializable; ${PAY}; commit`,
+    `begin; savepoint trial; select 1; rollback to trial; ${PAY}; commit`,
+    `begin; ${PAY}; commit; analyze invoice`,
+  ]) {
+    test(`through a pooler, a script with one transaction writes until a takeover: ${script}`, async (t) => {
+      await other.query('update invoice set paid = false')
+      const locks = new Client(pooled)
+      t.after(() => locks.close())
+      const run = async () => {
+        const client = await pooled.connect()
+        await client.query(script).finally(() => client.release(true))
+      }
+      await assert.rejects(under(await lostLease(locks), run), LeaseLost)
+      assert.equal(await isPaid(1), false)
+      await locks.lock(fence(), run)
+      assert.equal(await isPaid(1), true)
+    })
+  }
+
+  test('through a pooler, a procedure that gets the token may commit', async (t) => {
+    await other.query(`update invoice set paid = false;
+      create or replace procedure pay_later(fence text, token text) language plpgsql
+      as $$ begin commit; perform fencegate.enter(fence, token); ${PAY}; end $$`)
+    const locks = new Client(pooled)
+    t.after(() => locks.close())
+    await locks.lock(fence(), ({ name, token }) => pooled.query('call pay_later($1, $2)', [name, token]))
+    assert.equal(await isPaid(1), true)
+  })
+
   test('a procedure writes nothing after a takeover between its commits', async () => {
     await other.query('update invoice set paid = false')
-    const lease = await locks.lock(fence())
+    const lease = await locks.lock(fence(), { guard: false })
     const batches = `do $$ begin
       update invoice set paid = true where id = 1; commit;
       perform pg_advisory_xact_lock(2); update invoice set paid = true where id = 2; end $$`
@@ -163,7 +196,7 @@ describe('statements that span transactions', () => {
 
   test('the session gives its lock up after a failed script', async () => {
     const client = await pool.connect()
-    await using lease = await locks.lock(fence())
+    await using lease = await locks.lock(fence(), { guard: false })
     await assert.rejects(
       under(lease, () => client.query('begin; select 1 / 0')),
       { code: '22012' },
@@ -176,7 +209,7 @@ describe('statements that span transactions', () => {
 describe('while the lock is held', () => {
   test('a rollback that is not awaited comes before the write of the next user', async () => {
     await other.query('update invoice set paid = false')
-    await using lease = await locks.lock(fence())
+    await using lease = await locks.lock(fence(), { guard: false })
     const client = await pool.connect()
     const next = pool.query('update invoice set paid = true where id = 1')
     await under(lease, async () => {
@@ -241,11 +274,14 @@ describe('while the lock is held', () => {
   })
 
   test('a notification does not get the lock of a running statement', async () => {
-    await using lease = await locks.lock(fence())
+    await using lease = await locks.lock(fence(), { guard: false })
     const client = await pool.connect()
     await client.query('listen jobs')
     let held: Promise<unknown> | undefined
-    client.once('notification', () => void (held = locks.lock(lease.name, { wait: 0 }).catch(String)))
+    client.once(
+      'notification',
+      () => void (held = locks.lock(lease.name, { wait: 0, guard: false }).catch(String)),
+    )
     await Promise.all([once(client, 'notification'), under(lease, () => client.query('notify jobs'))])
     client.release(true)
     assert.match(String(await held), /another client holds/)

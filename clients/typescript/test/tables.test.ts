@@ -16,6 +16,7 @@ import {
   Decimal,
   GatewayError,
   LeaseLost,
+  unguarded,
   type Lease,
   type PendingCall,
   type RowTransaction,
@@ -23,6 +24,7 @@ import {
 import pg from 'pg'
 import { startProxy } from './proxy.js'
 import { startServers } from './servers.js'
+import { warningsOf } from './setup.js'
 
 const servers = await startServers('etcd', '--tables')
 const pool = new pg.Pool({ connectionString: servers.DATABASE_URL })
@@ -473,4 +475,19 @@ test('the file with the key is read again', async (t) => {
   assert.deepEqual(credentials, ['Bearer first', 'Bearer second'])
   await writeFile(apiKeyFile, '')
   await assert.rejects(client.lock('billing', { wait: 0 }), /could not get a credential from the file/)
+})
+
+test("a client without a database warns once that its lease does not guard another's pool", async (t) => {
+  const warnings = warningsOf(t)
+  const guarded = new pg.Pool({ connectionString: servers.DATABASE_URL })
+  const second = new Client(guarded)
+  t.after(() => Promise.all([guarded.end(), second.close()]))
+  const query = () => guarded.query('select 1')
+  await locks.lock('billing', async (lease) => {
+    await unguarded(query)
+    await second.adopt(lease.name, lease.token, query)
+  })
+  assert.equal(warnings.join(), '')
+  await locks.lock('billing', () => query().then(query))
+  assert.match(warnings.join('\n'), /^a lock from a client without a database does not guard.*$/)
 })

@@ -66,7 +66,7 @@ test('a taken lease is lost if renew returns false later', async () => {
 test('adopt guards with the token of several locks, and releases none', async () => {
   await other.query('update invoice set paid = false')
   const [a, b] = [`a${fence()}`, `b${fence()}`]
-  await using lease = await holders.lock([b, a])
+  await using lease = await holders.lock([b, a], { guard: false })
   assert.deepEqual(lease.headers, { 'Fencing-Token': `${lease.tokens[b]} ${lease.tokens[a]}` })
   await locks.adopt(a, `${lease.token}\n`, () => pay(1))
   await locks.adopt([a, b], lease.token, () => pay(2))
@@ -91,7 +91,10 @@ test('adopt guards with the token of several locks, and releases none', async ()
 
 test('a lock adopts the lease of `fencegate run`, one call at a time', async (t) => {
   await other.query('update invoice set paid = false')
-  const [outer, slot] = [await holders.lock(fence()), await holders.lock(fence(), { limit: 2 })]
+  const [outer, slot] = [
+    await holders.lock(fence(), { guard: false }),
+    await holders.lock(fence(), { limit: 2, guard: false }),
+  ]
   const foreign = fence()
   process.env['FENCEGATE_LEASES'] =
     `${foreign}/${outer.token}/${outer.name}/${outer.token}/${slot.name}/${slot.token}`
@@ -106,7 +109,7 @@ test('a lock adopts the lease of `fencegate run`, one call at a time', async (t)
   )
   await locks.lock([outer.name, foreign], { wait: 0 }, async ({ tokens }) => {
     assert.deepEqual([tokens[outer.name] === outer.token, tokens[foreign] === outer.token], [true, false])
-    await assert.rejects(locks.lock(outer.name, { wait: 0 }), LockHeld)
+    await assert.rejects(locks.lock(outer.name, { wait: 0, guard: false }), LockHeld)
     await pay(1)
   })
   assert.deepEqual([await isHeld(outer.name), await isHeld(foreign)], [true, false])
@@ -144,7 +147,7 @@ test('a route of Express with a transaction stores a row for each 200', async (t
   const { port } = server.address() as AddressInfo
   const statuses = []
   for (const path of ['1', '2?before', '3?after']) {
-    const lease = await holders.lock(`${prefix}:${parseInt(path)}`)
+    const lease = await holders.lock(`${prefix}:${parseInt(path)}`, { guard: false })
     const response = await fetch(`http://127.0.0.1:${port}/${path}`, {
       method: 'POST',
       headers: lease.headers,
@@ -177,7 +180,10 @@ test('a route of Express answers as the gateway does', async (t) => {
     assert.doesNotMatch(text, /[0-9a-f]{32}/)
     return [response.status, /urn:fencegate:problem:([\w-]+)/.exec(text)?.[1]].join(' ').trim()
   }
-  const lease = await holders.lock([1, 2, 3, 'x'].map((id) => `${prefix}:${id}`))
+  const lease = await holders.lock(
+    [1, 2, 3, 'x'].map((id) => `${prefix}:${id}`),
+    { guard: false },
+  )
   assert.equal(await post('1', lease.headers), '200')
   assert.equal(await post('x', lease.headers), '500')
   assert.equal(await post('2'), '428 token-required')

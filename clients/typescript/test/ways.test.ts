@@ -24,7 +24,9 @@ const pooler = process.env['PGBOUNCER_URL'] ?? assert.fail('PGBOUNCER_URL is not
 const all = { ...WAYS, ...WAYS_WITH_STREAMS, ...WAYS_ACROSS_TRANSACTIONS }
 
 // This pooler does not keep prepared statements.
-const unnamed = Object.fromEntries(Object.entries(all).filter(([way]) => way !== 'a named statement'))
+const unnamed = Object.fromEntries(
+  Object.entries({ ...WAYS, ...WAYS_WITH_STREAMS }).filter(([way]) => way !== 'a named statement'),
+)
 
 const settings = [
   { name: 'three connections', url, pool: { max: 3 }, ways: all },
@@ -74,7 +76,10 @@ for (const { name, url, pool, ways } of settings) {
         await other.query('update invoice set paid = false')
 
         await pay('invoice', 1)
-        const [held, stale] = [await locks.lock(lock), await locks.lock(lost)]
+        const [held, stale] = [
+          await locks.lock(lock, { guard: false }),
+          await locks.lock(lost, { guard: false }),
+        ]
         await steal(lost)
         await Promise.all([
           occupy(),
@@ -90,13 +95,26 @@ for (const { name, url, pool, ways } of settings) {
         await pay('invoice', 8)
         assert.deepEqual(await paid('invoice'), [1, 2, 3, 4, 8])
 
-        if (url === pooler && way in WAYS_ACROSS_TRANSACTIONS) return
         await locks.lock('billed', async ({ token }) => {
           await other.query(`select fencegate.enter('billed', '${token}'); update billed set paid = false`)
           await pay('billed', 1)
         })
         await assert.rejects(async () => pay('billed', 2), 'no token stays on the connection')
         assert.deepEqual(await paid('billed'), [1])
+      })
+    }
+
+    for (const [way, write] of Object.entries(url === pooler ? WAYS_ACROSS_TRANSACTIONS : {})) {
+      test(`${way} is rejected under a lock`, async () => {
+        await other.query('update invoice set paid = false')
+        const pay = async (libraries: Libraries, id: number) => write(rowOf(libraries, 'invoice', id))
+        await assert.rejects(pay(requiring, 1), NoLease)
+        await assert.rejects(
+          libraries.clients.pool.lock(fence(), () => pay(libraries, 2)),
+          /goes on after a commit.*behind a pooler/,
+        )
+        await pay(libraries, 3)
+        assert.deepEqual(await paid('invoice'), [3])
       })
     }
 
@@ -112,7 +130,7 @@ for (const { name, url, pool, ways } of settings) {
       test(way, async () => {
         for (const mode of ['free', 'held', 'lost']) {
           await other.query(OTHER_WRITES.undo)
-          const lease = await libraries.clients.pool.lock(fence())
+          const lease = await libraries.clients.pool.lock(fence(), { guard: false })
           if (mode === 'lost') await steal(lease.name)
           const write = () => libraries.pool.query(text)
           const writing = mode === 'free' ? write() : lease.wrap(write)()

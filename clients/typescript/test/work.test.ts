@@ -2,7 +2,9 @@
 import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { after, beforeEach, test } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
 import { Client, LeaseLost, type Lease } from 'fencegate'
+import knex from 'knex'
 import pg from 'pg'
 import { of } from 'rxjs'
 import { fence, isPaid, one, other, steal, url, warningsOf } from './setup.js'
@@ -57,8 +59,35 @@ for (const [call, run] of Object.entries(CALLS)) {
   })
 }
 
+for (const call of ['once', 'onceFor'] as const) {
+  test(`${call} waits for an array of promises`, async () => {
+    const payLater = (id: number) => setImmediate().then(() => pay(id))
+    const { value } = await CALLS[call](fence(), () => [undefined, payLater(1), payLater(2)])
+    assert.deepEqual([await isPaid(1), await isPaid(2)], [true, true])
+    assert.equal((await Promise.all(value as unknown[])).length, 3)
+  })
+}
+
+test('a job with a rejected promise in its array fails after the others, and stays due', async () => {
+  const name = fence()
+  const job = () => [Promise.reject(new Error('declined')), setImmediate().then(() => pay(1))]
+  await assert.rejects(CALLS.onceFor(name, job), /declined/)
+  assert.equal(await isPaid(1), true)
+  assert.equal((await CALLS.onceFor(name, () => undefined)).ran, true)
+})
+
+test("the queries in a job's array run once, although its caller awaits them", async () => {
+  const db = knex({ client: 'pg', connectionPool: pool })
+  const toggle = db('invoice')
+    .where({ id: 1 })
+    .update({ paid: db.raw('not paid') })
+  const { value } = await locks.onceFor(fence(), '2026-01-01', () => [toggle])
+  assert.equal(await isPaid(1), true)
+  assert.deepEqual([await Promise.all(value ?? []), await isPaid(1)], [[1], true])
+})
+
 test('adopt, wrap and route check their function, too', async () => {
-  await using lease = await locks.lock(fence())
+  await using lease = await locks.lock(fence(), { guard: false })
   const promise = Promise.resolve() as never
   await assert.rejects(locks.adopt(lease.name, lease.token, promise), /must be a function/)
   assert.throws(() => lease.wrap(promise), /must be a function/)
@@ -75,7 +104,7 @@ const GENERATORS: Record<string, (lease: Lease) => AsyncGenerator | Promise<Asyn
 
 for (const [source, create] of Object.entries(GENERATORS)) {
   test(`the generator of ${source} writes only until a takeover`, async () => {
-    await using lease = await locks.lock(fence())
+    await using lease = await locks.lock(fence(), { guard: false })
     const generator = await create(lease)
     await generator.next()
     await steal(lease.name)
@@ -91,7 +120,7 @@ test('a wrapped generator function writes nothing after the release', async () =
 })
 
 test('a wrapped generator stays under the lock of the code that iterates it', async () => {
-  await using lease = await locks.lock(fence())
+  await using lease = await locks.lock(fence(), { guard: false })
   const generator = lease.wrap(payments)()
   await assert.rejects(
     locks.lock(fence(), ({ name }) => steal(name).then(() => generator.next())),
@@ -119,7 +148,7 @@ test('a decorator that iterates a generator function may look like one', async (
 })
 
 test('wrap returns the very promise of its function', async () => {
-  await using lease = await locks.lock(fence())
+  await using lease = await locks.lock(fence(), { guard: false })
   const promise = Promise.resolve()
   assert.equal(lease.wrap(() => promise)(), promise)
 })

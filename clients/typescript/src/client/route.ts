@@ -1,11 +1,16 @@
 /** The answers of a route that needs a fencing token. They are those of the gateway. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
+import { bindLeases } from '../lease/context.ts'
 import { LeaseLost, OutcomeUnknown, sqlstate, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
 import { refusalReason, STALE, type RefusalReason } from '../lease/refusal-reasons.ts'
 import { isTokenList } from '../lease/token.ts'
 
 type Problem = RefusalReason['problem']
+/** `off` also finds a listener by its property `listener`, as it does those of `once`. */
+type Listener = ((...values: unknown[]) => void) & { listener?: unknown }
+
+const END_EVENTS = ['prefinish', 'finish', 'close']
 
 const TOKEN_REQUIRED: Problem = {
   name: 'token-required',
@@ -41,6 +46,21 @@ export function tokenOf(
   if (different !== undefined || !isTokenList(token)) return answer(response, TOKEN_MALFORMED, fence)
   if (fence.includes('\0')) return answer(response, NAME_MALFORMED, fence)
   return token
+}
+
+/**
+ * Keeps the response's present listeners in the present context. A middleware, such as an audit log, would
+ * otherwise inherit the token from the handler that ends the response, and be refused after the release.
+ */
+export function bindEarlierListeners(response: ServerResponse): void {
+  // An application's tests may pass a response that is no event emitter.
+  if (!response.rawListeners) return
+  for (const event of END_EVENTS) {
+    const listeners = response.rawListeners(event) as Listener[]
+    response.removeAllListeners(event)
+    for (const raw of listeners)
+      response.on(event, Object.assign(bindLeases(raw), { listener: raw.listener ?? raw }))
+  }
 }
 
 /** Answers if the error is a refusal of the request's lease. Throws it if it is no refusal. */

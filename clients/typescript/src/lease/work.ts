@@ -4,11 +4,12 @@
  *
  * - If the lease outlives the call, as with `wrap` and `adopt`, a returned generator runs under that lease.
  * - Otherwise a generator function is an error, because none of its body would run under the lock.
+ * - A scheduled job waits for an array of promises, because it would otherwise be done without its writes.
  * - Other unfinished work gets one warning, because it may be meant to follow the lock.
  */
 import { Readable } from 'node:stream'
 import { types } from 'node:util'
-import { isThenable, withAddedLeases } from './context.ts'
+import { isThenable, start, withAddedLeases } from './context.ts'
 import { warnOnce } from './errors.ts'
 import type { Lease } from './lease.ts'
 
@@ -45,6 +46,19 @@ export function warnOfReturnedWork(result: unknown): void {
     `the work has returned ${kind}, and the lock does not cover what has yet to run: ` +
       'if it needs the lock, iterate or await it inside the work',
   )
+}
+
+/**
+ * If the result is an array with promises, as from `items.map(async ...)`, waits until all of them have
+ * settled, and throws the first error among them. Returns the result, with promises in place of queries.
+ */
+export async function awaitElements<T>(result: T): Promise<T> {
+  if (!Array.isArray(result) || !result.some(isThenable)) return result
+  // A query builder would run again if the caller awaited it.
+  const started = result.map(start)
+  await Promise.allSettled(started)
+  await Promise.all(started)
+  return started as T
 }
 
 /** Returns the result of `work`. If that is a generator, its steps run under `leases` from now on. */

@@ -7,7 +7,7 @@ test('a lock', async () => {
   await locks.migrate()
   await locks.lock(`jest-${process.pid}`, async ({ name }) => {
     await pool.query('select 1')
-    await expect(locks.lock(name, { wait: 0 })).rejects.toBeInstanceOf(LockHeld)
+    await expect(locks.lock(name, { wait: 0, guard: false })).rejects.toBeInstanceOf(LockHeld)
   })
   await Promise.all([pool.end(), locks.close()])
 })
