@@ -93,6 +93,11 @@ test-node-versions: node-client ## Run the table of ways to write on other versi
 	done; exit $$failed
 	@tools/with-version bun=1.3 clients/servers.py bun --no-install clients/typescript/test/build/old-bun.js
 
+# `require_token` uses FastAPI's internals. `test-python` uses the newest version.
+test-fastapi-versions: program ## Run the tests of the FastAPI integration on the oldest supported FastAPI
+	@tools/install-dependencies gateways
+	@REQUIREMENTS=fastapi==0.121.1 tools/test-python tests/test_web_servers.py -k 'not router_mounts'
+
 test-released-clients: clients ## Run the released clients on this schema and through its upgrade, and these on a released one
 	@tools/test-released-clients $(PYTHON)
 
