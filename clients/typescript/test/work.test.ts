@@ -61,7 +61,7 @@ for (const [call, run] of Object.entries(CALLS)) {
 
 for (const call of ['once', 'onceFor'] as const) {
   test(`${call} waits for an array of promises`, async () => {
-    const payLater = (id: number) => setImmediate().then(() => pay(id))
+    const payLater = (id: number) => one('select pg_sleep(0.1)').then(() => pay(id))
     const { value } = await CALLS[call](fence(), () => [undefined, payLater(1), payLater(2)])
     assert.deepEqual([await isPaid(1), await isPaid(2)], [true, true])
     assert.equal((await Promise.all(value as unknown[])).length, 3)
