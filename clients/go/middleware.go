@@ -34,7 +34,8 @@ var (
 //
 // The response is 428 without a token, 400 for a malformed one, and 412 for a stale one. It is 409 if the
 // holder must first renew its lease, after a restart of Postgres. If one of the handler's statements is
-// refused before the response has begun, 412 or 409 replaces that response.
+// refused before the response has begun, 412 or 409 replaces that response. If the handler returns without
+// a response, and has left a write uncommitted, the response is 500.
 //
 // A token does not authenticate the caller, so you still need your own authentication.
 func (c *Client) RequireToken(fence func(*http.Request) string) func(http.Handler) http.Handler {
@@ -65,8 +66,9 @@ func (c *Client) serve(w http.ResponseWriter, r *http.Request, fence string, nex
 			next.ServeHTTP(writer, r.WithContext(ctx))
 			return nil
 		})
-		if errors.Is(err, ErrUncommitted) {
+		if err != nil && !lease.IsRefusal(adopted.Err()) {
 			c.logger().Error("the handler has not committed its writes", "lock", fence, "error", err)
+			writer.fail()
 		}
 	} else if !errors.Is(err, ErrLeaseLost) {
 		c.logger().Error("the fencing token could not be checked", "lock", fence, "error", err)
@@ -92,9 +94,7 @@ type refusingWriter struct {
 // begin reports whether the handler's response is sent.
 func (w *refusingWriter) begin() bool {
 	if loss := w.lease.Err(); !w.hasBegun && lease.IsRefusal(loss) {
-		w.isReplaced = true
-		clear(w.Header())
-		maps.Copy(w.Header(), w.original)
+		w.replace()
 		fields := map[string]any{"fence": w.lease.Name()}
 		if token := w.lease.Tokens()[0]; !strings.Contains(token.Text, " ") {
 			fields["presented"] = strconv.FormatInt(token.Number(), 10)
@@ -106,6 +106,22 @@ func (w *refusingWriter) begin() bool {
 	}
 	w.hasBegun = true
 	return !w.isReplaced
+}
+
+// fail sends a 500, unless the response has begun. Without it, net/http would send a 200.
+func (w *refusingWriter) fail() {
+	if !w.hasBegun {
+		w.replace()
+		const status = http.StatusInternalServerError
+		http.Error(w.ResponseWriter, http.StatusText(status), status)
+	}
+}
+
+// replace discards the handler's response.
+func (w *refusingWriter) replace() {
+	w.hasBegun, w.isReplaced = true, true
+	clear(w.Header())
+	maps.Copy(w.Header(), w.original)
 }
 
 func (w *refusingWriter) WriteHeader(status int) {

@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"database/sql"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -108,6 +109,44 @@ func TestHandlerWithATransactionStoresARowForEach200(t *testing.T) {
 			must(admin.Exec("select fencegate.release($1, $2)", f.name, token))
 			equal(t, response.StatusCode, want.status)
 			equal(t, f.written(), want.rows)
+		})
+	}
+}
+
+func TestHandlerThatLeavesAWriteUncommittedGetsA500(t *testing.T) {
+	for name, c := range map[string]struct {
+		statement    string
+		then         func(*fixture, http.ResponseWriter, *sql.Tx)
+		status, rows int
+	}{
+		"forgets to commit": {insert, func(*fixture, http.ResponseWriter, *sql.Tx) {}, 500, 0},
+		"has only read":     {"select 1", func(*fixture, http.ResponseWriter, *sql.Tx) {}, 200, 0},
+		"forgets to commit, and is taken over": {insert, func(f *fixture, _ http.ResponseWriter, _ *sql.Tx) {
+			f.lose()
+		}, 500, 0},
+		"rolls back": {insert, func(_ *fixture, _ http.ResponseWriter, tx *sql.Tx) {
+			_ = tx.Rollback()
+		}, 200, 0},
+		"commits after its response": {insert, func(_ *fixture, w http.ResponseWriter, tx *sql.Tx) {
+			w.WriteHeader(http.StatusCreated)
+			_ = tx.Commit()
+		}, 201, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := parallel(t)
+			handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Location", "/invoices/7")
+				tx := must(f.db.BeginTx(r.Context(), nil))
+				must(tx.Exec(f.sql(c.statement)))
+				c.then(f, w, tx)
+			})
+			request, response := httptest.NewRequest(http.MethodPost, "/", nil), httptest.NewRecorder()
+			request.Header.Set("Fencing-Token", ask[string]("select fencegate.acquire($1, '10 min')", f.name))
+			requireToken := f.locks.RequireToken(func(*http.Request) string { return f.name })
+			requireToken(handler).ServeHTTP(response, request)
+			equal(t, response.Code, c.status)
+			equal(t, response.Header().Get("Location") == "", c.status == 500)
+			equal(t, f.written(), c.rows)
 		})
 	}
 }
