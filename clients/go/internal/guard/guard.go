@@ -57,6 +57,8 @@ type Guard struct {
 	entered []*lease.Lease
 	// The leases that know of the open transaction. Unlike `entered`, it outlasts a rollback to a savepoint.
 	registered []*lease.Lease
+	// The keys of the locks that ExtendToSession has taken.
+	sessionLocks []int64
 	// Between Begin and End.
 	tx *transaction
 }

@@ -1,6 +1,8 @@
 package lease
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -64,6 +66,17 @@ func (t Token) Number() int64 {
 		return number
 	}
 	return 0
+}
+
+// LockKeys returns the key of each token's advisory lock, as fencegate.token_lock computes it.
+func (t Tokens) LockKeys() (keys []int64) {
+	for _, token := range t {
+		for _, text := range strings.Fields(token.Text) {
+			hash := sha256.Sum256([]byte(text))
+			keys = append(keys, int64(binary.BigEndian.Uint64(hash[:])))
+		}
+	}
+	return keys
 }
 
 // Fences returns the name of each fence.
