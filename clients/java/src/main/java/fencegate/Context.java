@@ -8,11 +8,12 @@ import java.util.stream.Stream;
  *
  * @param acquired those of the thread's own blocks. Each guards the thread until it is closed
  * @param inherited those that {@link Lease#wrap} has passed on. They guard the task to its end
+ * @param lent the grants that {@link Lease#lendTo} has lent to the thread's task
  * @param isUnguarded whether the thread is exempt from the lease of a leader for all threads
  */
-record Context(List<Lease> acquired, List<Lease> inherited, boolean isUnguarded) {
-  static final Context EMPTY = new Context(List.of(), List.of(), false);
-  static final Context UNGUARDED = new Context(List.of(), List.of(), true);
+record Context(List<Lease> acquired, List<Lease> inherited, List<Grant> lent, boolean isUnguarded) {
+  static final Context EMPTY = new Context(List.of(), List.of(), List.of(), false);
+  static final Context UNGUARDED = new Context(List.of(), List.of(), List.of(), true);
 
   private static final ThreadLocal<Context> CURRENT = ThreadLocal.withInitial(() -> EMPTY);
 
@@ -22,7 +23,7 @@ record Context(List<Lease> acquired, List<Lease> inherited, boolean isUnguarded)
     for (Lease lease : context.acquired) {
       if (!lease.guardsItsThread()) {
         List<Lease> open = context.acquired.stream().filter(Lease::guardsItsThread).toList();
-        CURRENT.set(new Context(open, context.inherited, context.isUnguarded));
+        CURRENT.set(new Context(open, context.inherited, context.lent, context.isUnguarded));
         return CURRENT.get();
       }
     }
@@ -48,12 +49,16 @@ record Context(List<Lease> acquired, List<Lease> inherited, boolean isUnguarded)
   }
 
   Context withAcquired(Lease lease) {
-    return new Context(append(acquired, lease), inherited, isUnguarded);
+    return new Context(append(acquired, lease), inherited, lent, isUnguarded);
+  }
+
+  Context withLent(List<Grant> grants) {
+    return new Context(acquired, inherited, grants, isUnguarded);
   }
 
   /** Returns the context of a task that runs under this lease and those of this context. */
   Context passOn(Lease lease) {
-    return new Context(List.of(), append(leases(), lease), isUnguarded);
+    return new Context(List.of(), append(leases(), lease), lent, isUnguarded);
   }
 
   private static List<Lease> append(List<Lease> leases, Lease last) {

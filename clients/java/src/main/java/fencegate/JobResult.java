@@ -9,8 +9,9 @@ public enum JobResult {
    */
   RAN,
   /**
-   * The job ran here and threw nothing, but has not succeeded. Its lease was lost, its thread was
-   * interrupted, or its writes or its call of {@link Lease#complete} were not committed.
+   * The job ran here, and has given up without an exception: it has called {@link
+   * Lease#markFailed}, or has returned with its thread interrupted. A lost lease or a lost write is
+   * an exception.
    */
   RAN_AND_FAILED,
   /** A run has succeeded for this time, or in this period. */

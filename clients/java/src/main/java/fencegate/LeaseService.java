@@ -18,6 +18,9 @@ interface LeaseService {
     IN_USE
   }
 
+  /** Whether the other service, which may be another client's, uses the same database. */
+  boolean hasDatabaseOf(LeaseService other);
+
   void startRenewing(Grant grant);
 
   void stopRenewing(Grant grant);

@@ -46,6 +46,9 @@ final class Postgres implements LeaseService {
 
   private volatile boolean isClosed;
 
+  /** Null until a lease has met the pool of another client. */
+  private volatile DatabaseIdentity identity;
+
   /** Takes the text of the variable {@link Outer#VARIABLE}, or null. */
   Postgres(Connector connector, String outerLeases) {
     pool = new Pool(connector, MAX_REQUEST_CONNECTIONS);
@@ -134,6 +137,18 @@ final class Postgres implements LeaseService {
                 .formatted(lease.name()));
       }
     }
+  }
+
+  @Override
+  public boolean hasDatabaseOf(LeaseService other) {
+    return other == this || identity().matches(((Postgres) other).identity());
+  }
+
+  private DatabaseIdentity identity() {
+    if (identity == null) {
+      identity = DatabaseIdentity.query(pool);
+    }
+    return identity;
   }
 
   @Override

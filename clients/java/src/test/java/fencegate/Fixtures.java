@@ -147,6 +147,25 @@ public final class Fixtures {
     return task;
   }
 
+  /** Runs the work in a thread that borrows the caller's leases. */
+  static <T> FutureTask<T> onLoan(Callable<T> work) {
+    var task = new FutureTask<>(work);
+    Threads.start("test", Lease.lendTo(task));
+    return task;
+  }
+
+  /** Runs a job, and returns whether its call has thrown because of an uncommitted transaction. */
+  static boolean failsUncommitted(Callable<JobResult> call) throws Exception {
+    try {
+      assertEquals(JobResult.RAN, call.call());
+      return false;
+    } catch (FencegateException e) {
+      assertEquals(FencegateException.class, e.getClass());
+      assertTrue(e.getMessage().contains("commit"), e.getMessage());
+      return true;
+    }
+  }
+
   /** Returns the warnings that the client logs during the work. */
   public static List<String> warningsOf(Executable work) {
     var warnings = new CopyOnWriteArrayList<String>();

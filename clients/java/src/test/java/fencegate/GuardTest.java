@@ -408,22 +408,14 @@ class GuardTest {
   }
 
   @Test
-  void leaseGuardsOnlyTheSourcesOfItsClient() throws Exception {
-    try (var other = new Fencegate(URL);
-        var lease = other.adopt(fence, "1-" + "0".repeat(32))) {
-      pay(connection, table, 1);
-    }
-    assertEquals(List.of(1), paid(table));
-  }
-
-  @Test
   void lockInAnotherDatabaseDoesNotStandInForALeaseThatHasEnded() throws Exception {
+    sql("create database %s", fence);
     var lease = LOCKS.lock(fence);
     var task =
         lease.wrap(
             () -> {
-              try (var other = new Fencegate(URL);
-                  var own = other.lock(name())) {
+              try (var other = new Fencegate(URL.replace("/postgres?", "/" + fence + "?"));
+                  var own = other.adopt(fence, "1-" + "0".repeat(32))) {
                 return assertThrows(LeaseLostException.class, () -> pay(connection, table, 1));
               }
             });

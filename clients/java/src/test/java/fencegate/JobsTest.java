@@ -12,7 +12,6 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.Function;
 import java.util.function.IntConsumer;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
@@ -121,9 +120,7 @@ class JobsTest {
   void jobThatForgetsToCommitItsWritesHasFailed(String text, boolean commits, String outcome)
       throws Exception {
     String table = invoices();
-    LOCKS.once(
-        fence,
-        PERIOD,
+    Job<SQLException> job =
         lease -> {
           try (Connection connection = source.getConnection()) {
             connection.setAutoCommit(false);
@@ -132,7 +129,9 @@ class JobsTest {
               connection.commit();
             }
           }
-        });
+        };
+    assertEquals(
+        outcome.equals("failed"), failsUncommitted(() -> LOCKS.oncePer(fence, PERIOD, job)));
     assertOutcome(outcome);
   }
 
@@ -154,8 +153,9 @@ class JobsTest {
   @Test
   void jobThatOutlastsMaxHoldWithoutNoticingHasFailed() throws Exception {
     var options = LockOptions.defaults().withMaxHold(Duration.ofMillis(1));
-    JobResult result = LOCKS.oncePer(fence, PERIOD, options, lease -> Thread.sleep(10));
-    assertEquals(JobResult.RAN_AND_FAILED, result);
+    assertThrows(
+        LeaseLostException.class,
+        () -> LOCKS.oncePer(fence, PERIOD, options, lease -> Thread.sleep(10)));
     assertOutcome("failed");
   }
 
@@ -252,21 +252,6 @@ class JobsTest {
     eventually(() -> !isHeld(fence));
     assertEquals(commits ? List.of(1) : List.of(), paid(table));
     assertEquals(!commits, List.of("failed").equals(history(fence)));
-  }
-
-  @Test
-  void jobIsWarnedOnceOfThePoolOfAnotherClient() {
-    try (var other = new Fencegate(URL)) {
-      Runnable query = () -> new JdbcTemplate(other.guard(pool)).execute("select 1");
-      Function<Runnable, Long> countWarnings =
-          task ->
-              warningsOf(() -> LOCKS.once(name(), PERIOD, lease -> task.run())).stream()
-                  .filter(text -> text.contains("the pool of another client"))
-                  .count();
-      assertEquals(0, countWarnings.apply(() -> Fencegate.unguarded(query)));
-      assertEquals(1, countWarnings.apply(query));
-      assertEquals(0, countWarnings.apply(query));
-    }
   }
 
   @Test

@@ -15,6 +15,7 @@ import java.time.YearMonth;
 import java.time.ZonedDateTime;
 import java.time.temporal.Temporal;
 import java.util.List;
+import java.util.concurrent.Callable;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
@@ -112,7 +113,7 @@ class OnceTest {
             isDown.set(false);
             eventually(() -> !lease.isLost());
           };
-      assertEquals(RAN_AND_FAILED, locks.onceFor(fence, DAY, options, job));
+      assertThrows(LeaseLostException.class, () -> locks.onceFor(fence, DAY, options, job));
     }
     assertEquals(RAN, LOCKS.onceFor(fence, DAY, NOTHING));
   }
@@ -141,6 +142,18 @@ class OnceTest {
     assertEquals(RAN_AND_FAILED, LOCKS.oncePer(fence, PERIOD, Lease::markFailed));
     List<String> warnings = warningsOf(() -> assertFalse(LOCKS.once(fence, PERIOD, NOTHING)));
     assertTrue(warnings.toString().contains("the last run of " + fence + " failed"));
+  }
+
+  @Test
+  void jobThatSwallowsARefusalStillThrows() throws Exception {
+    try (Connection connection = LOCKS.guard(new DriverManagerDataSource(URL)).getConnection()) {
+      Job<SQLException> job =
+          lease -> {
+            steal(fence);
+            assertThrows(LeaseLostException.class, () -> execute(connection, "select 1"));
+          };
+      assertThrows(LeaseLostException.class, () -> LOCKS.onceFor(fence, DAY, job));
+    }
   }
 
   @Test
@@ -199,9 +212,8 @@ class OnceTest {
               execute(connection, "select 1");
             }
           };
-      JobResult expected = retries ? RAN : RAN_AND_FAILED;
-      List<String> warnings =
-          warningsOf(() -> assertEquals(expected, LOCKS.onceFor(fence, DAY, job)));
+      Callable<JobResult> call = () -> LOCKS.onceFor(fence, DAY, job);
+      List<String> warnings = warningsOf(() -> assertEquals(!retries, failsUncommitted(call)));
       assertEquals(!retries, warnings.toString().contains("that transaction did not commit"));
       connection.commit();
     }
@@ -210,8 +222,8 @@ class OnceTest {
   }
 
   @ParameterizedTest
-  @CsvSource({"select 1, RAN", "create temp table written (), RAN_AND_FAILED", "select 1 / 0, RAN"})
-  void resultIsFinalIfTheJobLeavesItsOwnTransactionOpen(String statement, JobResult expected)
+  @CsvSource({"select 1, false", "create temp table written (), true", "select 1 / 0, false"})
+  void resultIsFinalIfTheJobLeavesItsOwnTransactionOpen(String statement, boolean fails)
       throws Exception {
     try (var pool = pool(URL, 1)) {
       Connection connection = LOCKS.guard(pool).getConnection();
@@ -225,14 +237,14 @@ class OnceTest {
               assertEquals("22012", e.getSQLState());
             }
           };
-      assertEquals(expected, LOCKS.onceFor(fence, DAY, job));
+      assertEquals(fails, failsUncommitted(() -> LOCKS.onceFor(fence, DAY, job)));
       assertEquals(
-          expected == RAN ? "done" : "due",
+          fails ? "due" : "done",
           sql("select fencegate.run_state('%s', '%sZ')".formatted(fence, DAY)));
       try {
         connection.close();
       } catch (SQLException terminated) {
-        assertEquals(RAN_AND_FAILED, expected);
+        assertTrue(fails);
       }
     }
   }
@@ -277,9 +289,9 @@ class OnceTest {
               terminate(connection);
             }
           };
-      JobResult result =
-          isScheduled ? LOCKS.onceFor(fence, DAY, job) : LOCKS.oncePer(fence, PERIOD, job);
-      assertEquals(isInJob ? RAN_AND_FAILED : RAN, result);
+      Callable<JobResult> call =
+          () -> isScheduled ? LOCKS.onceFor(fence, DAY, job) : LOCKS.oncePer(fence, PERIOD, job);
+      assertEquals(isInJob, failsUncommitted(call));
       if (!isInJob) {
         terminate(connection);
         assertThrows(SQLException.class, () -> pay(connection, table, 2));
@@ -298,7 +310,7 @@ class OnceTest {
             pay(connection, table, 1);
             execute(connection, "set idle_in_transaction_session_timeout = '250ms'");
           };
-      assertEquals(RAN_AND_FAILED, LOCKS.onceFor(fence, DAY, job));
+      assertTrue(failsUncommitted(() -> LOCKS.onceFor(fence, DAY, job)));
     }
     assertEquals(RAN, LOCKS.onceFor(fence, DAY, NOTHING));
   }

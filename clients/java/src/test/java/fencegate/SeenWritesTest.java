@@ -10,6 +10,7 @@ import java.sql.SQLException;
 import java.sql.Savepoint;
 import java.sql.Statement;
 import java.util.List;
+import java.util.concurrent.Callable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -39,15 +40,16 @@ class SeenWritesTest {
   }
 
   private void assertOutcome(boolean hasFailed, Job<Exception> job) throws Exception {
-    JobResult result =
-        LOCKS.onceFor(
-            fence,
-            DAY,
-            lease -> {
-              connection.setAutoCommit(false);
-              job.run(lease);
-            });
-    assertEquals(hasFailed ? RAN_AND_FAILED : RAN, result);
+    Callable<JobResult> call =
+        () ->
+            LOCKS.onceFor(
+                fence,
+                DAY,
+                lease -> {
+                  connection.setAutoCommit(false);
+                  job.run(lease);
+                });
+    assertEquals(hasFailed, failsUncommitted(call));
     assertEquals(List.of(hasFailed ? "failed" : "released"), historyAfterRelease(fence));
   }
 

@@ -9,21 +9,20 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
-import java.util.concurrent.Callable;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.FutureTask;
-import java.util.concurrent.SubmissionPublisher;
+import java.util.concurrent.Executors;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.Stream;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
-import org.reactivestreams.Publisher;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 
-/** The warnings for work that is returned, or that outlives its lock. */
+/** Tasks of {@code wrap} that are not finished when their job or block ends. */
+@Timeout(60)
 class UnfinishedWorkTest {
   private static long count(List<String> warnings, String fence) {
     return warnings.stream().filter(warning -> warning.contains(fence)).count();
@@ -60,48 +59,51 @@ class UnfinishedWorkTest {
     }
   }
 
-  private static long warningsOfTwoShedLockRuns(Object result) {
-    var provider = new FencedLockProvider(LOCKS, configuration -> Optional.of(() -> {}));
-    var executor = new FencedTaskExecutor(new DefaultLockingTaskExecutor(provider));
-    var lock = new LockConfiguration(Instant.now(), name(), Duration.ofHours(1), Duration.ZERO);
-    List<String> warnings =
-        warningsOf(
-            () -> {
-              assertSame(result, executor.executeWithLock(() -> result, lock).getResult());
-              assertSame(result, executor.executeWithLock(() -> result, lock).getResult());
-            });
-    return count(warnings, lock.getName());
-  }
-
-  @Test
-  void shedLockTaskThatReturnsItsWorkGetsOneWarning() {
-    Publisher<Object> likeMono = subscriber -> fail("the client must not subscribe");
-    Stream.of(
-            new CompletableFuture<>(),
-            new CompletableFuture<>().minimalCompletionStage(),
-            new FutureTask<>(() -> 1),
-            new SubmissionPublisher<>(),
-            likeMono,
-            Stream.of(1))
-        .forEach(result -> assertEquals(1, warningsOfTwoShedLockRuns(result), "" + result));
-  }
-
-  @Test
-  void finishedResultGetsNoWarning() {
-    Stream.of(
-            null,
-            List.of(1),
-            CompletableFuture.completedFuture(1),
-            CompletableFuture.completedStage(1))
-        .forEach(result -> assertEquals(0, warningsOfTwoShedLockRuns(result), "" + result));
-  }
-
-  @Test
-  void wrappedTaskThatReturnsItsWorkGetsOneWarning() throws Exception {
-    try (var lease = LOCKS.lock(name())) {
-      Callable<Object> task = CompletableFuture::new;
-      assertEquals(1, count(warningsOf(lease.wrap(task)::call), lease.name()));
-      assertEquals(0, count(warningsOf(lease.wrap(task)::call), lease.name()));
+  @ParameterizedTest
+  @ValueSource(strings = {"onceFor", "oncePer", "ShedLock"})
+  void jobWaitsForItsRunningAndQueuedTasks(String call) throws Exception {
+    String table = invoices();
+    var jdbc = new JdbcTemplate(LOCKS.guard(new DriverManagerDataSource(URL)));
+    String slowly = "update " + table + " set paid = true from pg_sleep(0.3) where id = ?";
+    var executor = Executors.newSingleThreadExecutor();
+    Runnable job =
+        () -> {
+          Lease lease = Lease.current().orElseThrow();
+          Stream.of(1, 2, 3)
+              .forEach(id -> executor.submit(lease.wrap(() -> jdbc.update(slowly, id))));
+        };
+    switch (call) {
+      case "onceFor" -> LOCKS.onceFor(table, "2026-01-01", lease -> job.run());
+      case "oncePer" -> LOCKS.oncePer(table, Duration.ofHours(1), lease -> job.run());
+      default -> {
+        var provider = new FencedLockProvider(LOCKS, configuration -> Optional.of(() -> {}));
+        var lock = new LockConfiguration(Instant.now(), table, Duration.ofHours(1), Duration.ZERO);
+        new FencedTaskExecutor(new DefaultLockingTaskExecutor(provider)).executeWithLock(job, lock);
+      }
     }
+    assertEquals(List.of(1, 2, 3), paid(table));
+    assertEquals(List.of("released"), history(table));
+    executor.shutdown();
+  }
+
+  @Test
+  void jobSucceedsWithinMaxHoldBesideATaskThatRunsUntilTheLeaseEnds() {
+    var options = LockOptions.defaults().withMaxHold(Duration.ofSeconds(3));
+    Job<RuntimeException> job =
+        lease ->
+            inThread(
+                lease.wrap(
+                    () -> {
+                      eventually(lease::isLost);
+                      return null;
+                    }));
+    assertEquals(JobResult.RAN, LOCKS.onceFor(name(), "2026-01-01", options, job));
+  }
+
+  @Test
+  @Timeout(8) // Less than the longest wait.
+  void jobDoesNotWaitForATaskThatNeverStarts() {
+    Job<RuntimeException> job = lease -> lease.wrap(() -> {});
+    assertEquals(JobResult.RAN, LOCKS.onceFor(name(), "2026-01-01", job));
   }
 }

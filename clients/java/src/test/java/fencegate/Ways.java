@@ -81,7 +81,7 @@ final class Ways {
   /** Those that stay in one transaction, or begin each one by a call of their own. */
   static final Map<String, Way<DataSource>> WAYS = new LinkedHashMap<>();
 
-  /** Behind a pooler, their token is checked only at the start. */
+  /** They write after a commit or a rollback, so behind a pooler they are rejected. */
   static final Map<String, Way<DataSource>> ACROSS_TRANSACTIONS = new LinkedHashMap<>();
 
   /** They write after a step that has given up the token's lock. */
@@ -350,7 +350,7 @@ final class Ways {
           execute(c, "rollback; " + row.update());
           c.commit();
         });
-    across("after vacuum", (c, row) -> executeEach(c, "vacuum " + row.table, row.update()));
+    autocommit("after vacuum", (c, row) -> executeEach(c, "vacuum " + row.table, row.update()));
   }
 
   private static void libraries() {

@@ -13,6 +13,8 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutionException;
+import java.util.function.IntFunction;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
@@ -23,8 +25,8 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestFactory;
 
 /**
- * Runs each way to write without a lock, while it is held, and after it was lost, and on a pool
- * that requires a lease. The rows decide.
+ * Runs each way to write without a lock, while it is held, and after it was lost, in a task that
+ * borrows the lease, and on a pool that requires a lease. The rows decide.
  */
 class WaysToWriteTest {
   /** The way that covers each case of the list that all clients share. */
@@ -116,7 +118,7 @@ class WaysToWriteTest {
     return Stream.of(
             tests(Ways.WAYS, source, true),
             tests(Ways.AFTER_AN_ENDING, source, true),
-            tests(Ways.ACROSS_TRANSACTIONS, source, hasSessions),
+            hasSessions ? tests(Ways.ACROSS_TRANSACTIONS, source, true) : rejections(source),
             tests(Ways.OTHER_OBJECTS, source, false))
         .flatMap(tests -> tests);
   }
@@ -133,12 +135,50 @@ class WaysToWriteTest {
                         assertAll(
                             way.getKey(),
                             () -> checkOpenTable(way.getValue(), source),
+                            () -> checkLoan(way.getValue(), source),
                             () -> checkRequiredLease(way.getValue(), STRICT_LOCKS.guard(pool)),
                             () -> {
                               if (keepsToken) {
                                 checkProtectedTable(way.getValue(), source);
                               }
                             })));
+  }
+
+  private static Stream<DynamicTest> rejections(DataSource pool) {
+    return Ways.ACROSS_TRANSACTIONS.entrySet().stream()
+        .map(
+            way ->
+                DynamicTest.dynamicTest(way.getKey(), () -> checkRejected(way.getValue(), pool)));
+  }
+
+  private static void checkRejected(Way<DataSource> way, DataSource pool) throws Exception {
+    sql("update %s set paid = false", open);
+    DataSource source = LOCKS.guard(pool);
+    way.write(source, new Row(open, 1));
+    try (Lease lease = LOCKS.lock(name())) {
+      var error = assertThrows(FencegateException.class, () -> way.write(source, new Row(open, 2)));
+      assertTrue(error.getMessage().contains("behind a pooler"), error.getMessage());
+      assertFalse(lease.isLost());
+    }
+    assertNoLease(() -> way.write(STRICT_LOCKS.guard(pool), new Row(open, 3, STRICT_LOCKS)));
+    assertEquals(List.of(1), paid(open));
+  }
+
+  private static void checkLoan(Way<DataSource> way, DataSource source) throws Exception {
+    sql("update %s set paid = false", open);
+    IntFunction<Callable<Void>> write =
+        id ->
+            () -> {
+              way.write(source, new Row(open, id));
+              return null;
+            };
+    try (Lease lease = LOCKS.lock(name())) {
+      onLoan(write.apply(1)).get();
+      steal(lease.name());
+      var error = assertThrows(ExecutionException.class, onLoan(write.apply(2))::get);
+      assertNotNull(lossIn(error), error.toString());
+    }
+    assertEquals(List.of(1), paid(open));
   }
 
   private static void checkOpenTable(Way<DataSource> way, DataSource source) throws Exception {

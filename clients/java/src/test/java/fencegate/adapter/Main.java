@@ -313,8 +313,7 @@ public final class Main {
       why = "superseded";
       return "skipped";
     }
-    // The job has been told of its loss, so the client reports it as a result.
-    return result == JobResult.RAN_AND_FAILED && !lease.release() ? "LeaseLost" : describe(result);
+    return describe(result);
   }
 
   /** Runs the job in the first term only. */

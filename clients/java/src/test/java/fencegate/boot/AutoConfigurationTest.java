@@ -14,8 +14,11 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Function;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
@@ -36,11 +39,13 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.Primary;
 import org.springframework.context.support.GenericApplicationContext;
+import org.springframework.core.task.AsyncTaskExecutor;
 import org.springframework.core.task.TaskDecorator;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.lookup.IsolationLevelDataSourceRouter;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.EnableAsync;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 
 /** Applications that have the dependency, and no code for fencegate. */
 @SuppressWarnings("try") // A lease guards its block without being named in it.
@@ -232,13 +237,40 @@ class AutoConfigurationTest {
 
   @Test
   void stepsBackForTheApplicationsOwnClient() {
-    try (var application = application(OwnClient.class).run("--fencegate.require-lease=true")) {
+    try (var application =
+        application(OwnClient.class)
+            .run("--fencegate.require-lease=true", "--fencegate.allow-unguarded=true")) {
       assertEquals(List.of("locks"), List.of(application.getBeanNamesForType(Fencegate.class)));
       assertEquals(HikariDataSource.class, application.getBean(DataSource.class).getClass());
       var guarded =
           application.getBean(Fencegate.class).guard(application.getBean(DataSource.class));
       assertNoLease(() -> new JdbcTemplate(guarded).execute("create table " + fence + " ()"));
     }
+  }
+
+  @Test
+  void ownClientThatGuardsNothingFailsTheStartup() {
+    var error = assertThrows(IllegalStateException.class, () -> application(OwnClient.class).run());
+    assertTrue(error.getMessage().contains("\"locks\" guards no DataSource"), error.getMessage());
+  }
+
+  static class OwnGuard {
+    @Bean
+    DataSource guarded(Fencegate locks) {
+      return locks.guard(pool(URL, 1));
+    }
+  }
+
+  @Test
+  void ownClientStartsWithALazyGuardOrWithoutAnyDataSource() throws Exception {
+    try (var application =
+        application(OwnClient.class, OwnGuard.class)
+            .run("--spring.main.lazy-initialization=true")) {
+      assertGuards(application);
+    }
+    String module = IS_BOOT_3 ? "autoconfigure.jdbc" : "jdbc.autoconfigure";
+    String pool = "org.springframework.boot." + module + ".DataSourceAutoConfiguration";
+    application(OwnClient.class).run("--spring.autoconfigure.exclude=" + pool).close();
   }
 
   static class Jobs {
@@ -304,20 +336,75 @@ class AutoConfigurationTest {
     }
   }
 
-  @Test
-  void asyncWithoutThePropertyHasNoLeaseAndWarns() {
-    try (var application = application(KeepAlive.class).run()) {
-      Jobs jobs = application.getBean(Jobs.class);
-      List<String> warnings =
-          warningsOf(
-              () ->
-                  assertTrue(
-                      jobs.locked(() -> jobs.inAnotherThread(Lease::current).join()).isEmpty()));
-      assertTrue(warnings.toString().contains("fencegate.async"), warnings.toString());
-      assertEquals(1, application.getBean(KeepAlive.class).decorated.get());
+  /** Starts tasks that write only after their lock has ended: cleanly, and then by a takeover. */
+  private Object paidByLateTasks(
+      ConfigurableApplicationContext application, Function<Supplier<Integer>, Future<?>> start)
+      throws Exception {
+    String table = invoices();
+    var jdbc = application.getBean(JdbcTemplate.class);
+    for (int id : List.of(1, 2)) {
+      var hasEnded = new CompletableFuture<Void>();
+      Lease lease = application.getBean(Fencegate.class).lock(table);
+      Future<?> task =
+          start.apply(
+              () -> {
+                hasEnded.join();
+                return jdbc.update("update " + table + " set paid = true where id = ?", id);
+              });
+      if (id == 2) {
+        steal(table);
+      }
+      lease.release();
+      hasEnded.complete(null);
+      try {
+        task.get();
+      } catch (ExecutionException e) {
+        assertInstanceOf(LeaseLostException.class, e.getCause());
+      }
+    }
+    return paid(table);
+  }
 
-      warnings = warningsOf(() -> jobs.locked(CompletableFuture::new));
-      assertTrue(warnings.toString().contains("returned unfinished work"), warnings.toString());
+  static class SecondDecorator {
+    @Bean
+    TaskDecorator second() {
+      return task -> task;
+    }
+  }
+
+  @Test
+  void tasksOfBootsExecutorBorrowTheLease() throws Exception {
+    for (boolean hasTwoDecorators : List.of(false, true)) {
+      var builder = application(KeepAlive.class);
+      try (var application =
+          (hasTwoDecorators ? builder.sources(SecondDecorator.class) : builder).run()) {
+        var executor = application.getBean(AsyncTaskExecutor.class);
+        assertEquals(List.of(1), paidByLateTasks(application, work -> executor.submit(work::get)));
+        assertEquals(
+            hasTwoDecorators && IS_BOOT_3 ? 0 : 2,
+            application.getBean(KeepAlive.class).decorated.get());
+      }
+    }
+  }
+
+  @EnableAsync
+  @Import(Jobs.class)
+  static class OwnExecutor {
+    @Bean
+    ThreadPoolTaskExecutor taskExecutor() {
+      return new ThreadPoolTaskExecutor();
+    }
+  }
+
+  @Test
+  void asyncMethodBorrowsTheLeaseOnAnyExecutorUnlessThatIsTurnedOff() throws Exception {
+    try (var application = application(OwnExecutor.class).run()) {
+      Jobs jobs = application.getBean(Jobs.class);
+      assertEquals(List.of(1), paidByLateTasks(application, jobs::inAnotherThread));
+    }
+    try (var application = application(KeepAlive.class).run("--fencegate.async=false")) {
+      Jobs jobs = application.getBean(Jobs.class);
+      assertEquals(List.of(1, 2), paidByLateTasks(application, jobs::inAnotherThread));
     }
   }
 }
