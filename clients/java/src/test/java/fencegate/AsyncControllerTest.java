@@ -35,7 +35,6 @@ import org.springframework.web.servlet.mvc.method.annotation.StreamingResponseBo
 /** Spring controllers behind the filter whose work begins after the filter has returned. */
 @Timeout(60)
 class AsyncControllerTest {
-  private static final Tomcat TOMCAT = new Tomcat();
   private static final HttpClient HTTP = HttpClient.newHttpClient();
   private static final JdbcTemplate JDBC =
       new JdbcTemplate(LOCKS.guard(new DriverManagerDataSource(URL)));
@@ -50,6 +49,7 @@ class AsyncControllerTest {
   private static volatile String name;
 
   private static volatile CompletableFuture<String> abandoned;
+  private static Tomcat tomcat;
   private String token;
 
   @RestController
@@ -93,12 +93,13 @@ class AsyncControllerTest {
   static void start(@TempDir Path folder) throws Exception {
     var application = new AnnotationConfigWebApplicationContext();
     application.register(Invoices.class);
-    TOMCAT.setSilent(true);
-    TOMCAT.setBaseDir(folder.toString());
-    TOMCAT.setPort(0);
-    TOMCAT.getConnector().setProperty("address", "127.0.0.1");
+    tomcat = new Tomcat();
+    tomcat.setSilent(true);
+    tomcat.setBaseDir(folder.toString());
+    tomcat.setPort(0);
+    tomcat.getConnector().setProperty("address", "127.0.0.1");
     var tokens = new FencingTokenFilter(LOCKS, request -> name);
-    TOMCAT
+    tomcat
         .addContext("", null)
         .addServletContainerInitializer(
             (classes, context) -> {
@@ -116,13 +117,13 @@ class AsyncControllerTest {
               filter.setAsyncSupported(true);
             },
             null);
-    TOMCAT.start();
+    tomcat.start();
   }
 
   @AfterAll
   static void stop() throws Exception {
-    TOMCAT.stop();
-    TOMCAT.destroy();
+    tomcat.stop();
+    tomcat.destroy();
   }
 
   @BeforeEach
@@ -134,7 +135,7 @@ class AsyncControllerTest {
   /** Returns when the filter has returned. */
   private CompletableFuture<HttpResponse<String>> send(String method, String path)
       throws Exception {
-    var address = URI.create("http://127.0.0.1:" + TOMCAT.getConnector().getLocalPort() + path);
+    var address = URI.create("http://127.0.0.1:" + tomcat.getConnector().getLocalPort() + path);
     var request =
         HttpRequest.newBuilder(address)
             .header(Lease.HEADER, token)
