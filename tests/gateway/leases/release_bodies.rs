@@ -1,17 +1,10 @@
 //! Releases that have a body, although their options belong in the query.
 
-use std::time::Duration;
-
 use serde_json::json;
-use tokio::io::AsyncWriteExt;
 
 use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_gateway},
-    support::{
-        eventually,
-        eventually::{CONDITION_TIMEOUT, in_time},
-        gateway::{HttpClient, HttpResponse, Program, lease},
-    },
+    in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_client},
+    support::gateway::{HttpClient, HttpResponse, lease},
 };
 
 on_every_store! {
@@ -19,7 +12,9 @@ on_every_store! {
 }
 
 async fn begin_job(client: &HttpClient, job: &str) -> HttpResponse {
-    client.lease(job, json!({"once_for": "2026-12-26"})).await
+    client
+        .lease(job, json!({"once_for": "2026-12-26", "ttl": "5m"}))
+        .await
 }
 
 async fn is_done(client: &HttpClient, job: &str) -> bool {
@@ -32,30 +27,22 @@ async fn is_done(client: &HttpClient, job: &str) -> bool {
 
 async fn job_is_done_unless_its_release_says_otherwise(backend: GatewayBackend) {
     let client = backend.client().await;
-    let long_text = "x".repeat(100_000);
-    let with_log = json!({"log": long_text, "failed": true}).to_string();
     // The query, the body, whether the job is done, and the header `Run-Succeeded`.
     let cases = [
         ("", r#"{"failed": true}"#, false, Some("false")),
-        (
-            "",
-            "\u{feff}{\"failed\": \"True\", \"error\": \"x\"}\r\n",
-            false,
-            Some("false"),
-        ),
-        ("", &with_log, false, Some("false")),
+        ("", "\u{feff}{\"failed\": true}\r\n", false, Some("false")),
         ("", r#"{"exit_code": 3}"#, false, Some("false")),
         ("", r#"{"unused": true}"#, false, None),
-        ("", "failed=true", false, Some("false")),
-        ("", "exit_code=3\n", false, Some("false")),
         ("", r#"{"exit_code": 0, "failed": false}"#, true, Some("true")),
-        ("", r#"{"failed": 1, "sent": 99, "exit_code": null}"#, true, None),
-        ("", r#"{"force": true, "ttl": "10s"}"#, true, None),
-        ("", "{", true, None),
-        ("", "[true]", true, None),
-        ("", &long_text, true, None),
+        ("", r#"{"failed": null, "exit_code": null}"#, true, None),
+        ("", "", true, None),
+        ("", "{}", true, None),
+        ("", "null", true, None),
+        ("failed=false", r#"{"failed": true}"#, false, Some("false")),
         ("failed=true", r#"{"failed": false}"#, false, Some("false")),
+        ("failed=true", "the log of the job", false, Some("false")),
         ("exit_code=0", r#"{"failed": true}"#, true, Some("true")),
+        ("exit_code=0", r#"{"sent": 99}"#, true, Some("true")),
     ];
     for (number, (query, body, expected, has_succeeded)) in cases.into_iter().enumerate() {
         let job = format!("job-{number}");
@@ -71,66 +58,51 @@ async fn job_is_done_unless_its_release_says_otherwise(backend: GatewayBackend) 
     }
 }
 
-#[tokio::test]
-async fn release_does_not_wait_for_a_body_that_never_comes() {
-    let gateway = sqlite_gateway(|config| config.body_timeout = Duration::from_secs(3600)).await;
-    let client = gateway.client();
-    let token = begin_job(&client, "job").await.token();
-    let head = format!(
-        "DELETE {} HTTP/1.1\r\nHost: localhost\r\nConnection: close",
-        lease("job")
-    );
-    let request = format!("{head}\r\nFencing-Token: {token}\r\nContent-Length: 10\r\n\r\n");
-    let mut connection = client.connect().await;
-    connection.write_all(request.as_bytes()).await.unwrap();
-    in_time(HttpResponse::read(connection)).await.expect(204);
-    assert!(is_done(&client, "job").await);
+/// Checks that a rejected release has changed nothing, so that the job can still report its failure.
+async fn assert_still_running(client: &HttpClient, token: &str) {
+    let table = r#"
+        POST job/check | token: $token               -> 200
+        DELETE job/lease?failed=true | token: $token -> 204 | run-succeeded: false
+    "#;
+    client.exchange([("token", token)], table).await;
+    assert!(!is_done(client, "job").await);
 }
 
 #[tokio::test]
-async fn body_that_cannot_be_read_gets_a_warning() {
-    let program = Program::new();
-    let serve = [
-        "serve",
-        "--listen=127.0.0.1:0",
-        "--store=sqlite:gateway.db",
-        "--max-value=32KiB",
-    ];
-    let (process, client) = program.serve(program.command(&serve)).await;
-    let multipart = "--edge\r\nContent-Disposition: form-data; name=\"failed\"\r\n\r\ntrue\r\n--edge--\r\n";
-    let too_long = json!({"failed": true, "log": "hunter2".repeat(5000)}).to_string();
-    let cases: [(&str, &[u8], _); 5] = [
-        ("readable", br#"{"sent": 99}"#, None),
-        ("multipart", multipart.as_bytes(), Some("is multipart")),
-        ("long", too_long.as_bytes(), Some("at most 32768 bytes")),
-        (
-            "unescaped",
-            b"{\"failed\": true, \"log\": \"hunter2\n\"}",
-            Some("not valid JSON"),
-        ),
-        ("gzip", b"\x1f\x8b\x08\x00", Some("is compressed")),
-    ];
-    for (job, body, _) in cases {
-        let token = begin_job(&client, job).await.token();
-        client.release(job, &token).body(body.to_vec()).await.expect(204);
-    }
-    eventually(CONDITION_TIMEOUT, async || {
-        process.log().contains("is compressed")
-    })
-    .await;
-    let log = process.log();
-    for (job, _, cause) in cases {
-        let mut warnings = log
-            .lines()
-            .filter(|line| line.contains("body of a release ignored"));
-        let warning = warnings.find(|line| line.contains(&format!(r#""fence":"{job}""#)));
-        assert_eq!(warning.is_some(), cause.is_some(), "{job}: {log}");
-        assert!(
-            warning
-                .zip(cause)
-                .is_none_or(|(line, cause)| line.contains(cause)),
-            "{job}: {log}"
-        );
-    }
-    assert!(!log.contains("hunter2"), "{log}");
+async fn release_that_cannot_be_read_records_nothing() {
+    let client = sqlite_client().await;
+    let token = begin_job(&client, "job").await.token();
+    let table = r#"
+        DELETE job/lease | token: $token | (failed=true|failed=1|[true]|--edge)
+        -> 400 body-malformed | {"detail": "a JSON object is required*not released*?failed=true*"}
+        DELETE job/lease | token: $token | {'failed': true}
+        -> 400 body-malformed | {"detail": "key must be a string*"}
+        DELETE job/lease | token: $token | {"failed": (1|"true")}
+        -> 400 body-malformed | {"detail": "*expected a boolean*"}
+        DELETE job/lease | token: $token | {"faild": true}
+        -> 400 body-malformed | {"detail": "unknown field `faild`*"}
+        DELETE job/lease | token: $token | {"failed": true, "failed": false} -> 400 body-malformed
+        DELETE job/lease | token: $token | content-encoding: gzip | x -> 415 media-type-unsupported
+        DELETE job/lease | token: $token | {"failed": true, "log": "$x20000"} -> 413 body-too-large
+        DELETE job/lease?failed=1 | token: $token -> 400 query-malformed
+    "#;
+    client.exchange([("token", &token)], table).await;
+    assert_still_running(&client, &token).await;
+}
+
+#[tokio::test]
+async fn release_whose_body_is_late_records_nothing() {
+    let backend = GatewayBackend::sqlite().await;
+    let client = backend.client().await;
+    let impatient = backend
+        .gateway_with(|config| config.body_timeout = SHORT_TIMEOUT)
+        .await;
+    let token = begin_job(&client, "job").await.token();
+    let request = format!(
+        "DELETE {} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nFencing-Token: {token}\r\n\
+         Content-Length: 15\r\n\r\n{{\"failed\"",
+        lease("job")
+    );
+    impatient.client().raw(request).await.problem(408, "body-timeout");
+    assert_still_running(&client, &token).await;
 }
