@@ -1,12 +1,14 @@
 //! Bulk writes: many records in one request, each written or refused by itself.
 
+use std::time::Duration;
+
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client},
     support::{
-        eventually,
+        Session, eventually,
         eventually::CONDITION_TIMEOUT,
         gateway::{HttpClient, HttpRequest, HttpResponse, assert_json},
     },
@@ -144,6 +146,38 @@ async fn interrupted_request_accounts_for_the_lines_after_the_error() {
     let stored = stored["records"].as_array().unwrap().len();
     assert_json(&problem, &json!({"written": stored, "last_line": 1001 + stored}));
     assert_eq!(problem["failed"].as_array().unwrap().len(), 1001);
+}
+
+#[tokio::test]
+async fn line_that_may_be_retried_ends_the_request() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let impatient = backend
+        .gateway_with(|config| config.write_timeout = Duration::from_secs(2))
+        .await;
+    let token = client.acquire("a").await;
+    client.put("a", "price", &token, "0").await.expect(201);
+    let mut blocker = Session::open(&backend.store).await;
+    blocker
+        .must("begin; select from fencegate.record for update")
+        .await;
+    let lines = [("price", 1), ("other", 2), ("price", 3), ("last", 4)]
+        .map(|(key, value)| format!("{}\n", json!({"key": key, "value": value})));
+
+    let response = write(&impatient.client(), &token, lines.concat()).await;
+    let failed = json!([{"line": 1, "problem": "store-busy"}]);
+    assert_json(
+        &response.problem(503, "store-busy"),
+        &json!({"written": 1, "failed": failed, "last_line": 2, "retryable": false}),
+    );
+    client.read("a", "last").await.expect(404);
+
+    blocker.must("rollback").await;
+    let rest = lines[0].clone() + &lines[2..].concat();
+    write(&client, &token, rest).await.expect(200);
+    for (key, value) in [("price", 3), ("other", 2), ("last", 4)] {
+        assert_eq!(client.read("a", key).await.json(), json!(value));
+    }
 }
 
 #[tokio::test]
