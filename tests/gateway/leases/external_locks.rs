@@ -5,12 +5,19 @@ use std::time::Duration;
 use fencegate::internal::connect;
 use futures::future::join_all;
 use serde_json::json;
+use tokio::io::AsyncWriteExt;
 use zookeeper_client::{Acls, Client as ZookeeperClient, CreateMode, Error as ZookeeperError};
 
 use super::tokens::{assert_stale, fenced_requests};
 use crate::{
     in_process_gateway::GatewayBackend,
-    support::{etcd::EtcdLockClient, eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile},
+    records::bulk_writes::{begin_stream, chunk},
+    support::{
+        etcd::EtcdLockClient,
+        eventually,
+        eventually::CONDITION_TIMEOUT,
+        gateway::{ClientsFile, HttpResponse, assert_json},
+    },
 };
 
 /// A program that locks without fencegate.
@@ -195,6 +202,24 @@ async fn holder_ends_its_turn_with_its_number(backend: GatewayBackend) {
     next.renew().await.unwrap();
 }
 
+async fn stream_of_records_ends_with_the_lock(backend: GatewayBackend) {
+    let client = backend.client().await;
+    let mut program = ExternalLockClient::new(&backend).await;
+    let number = program.lock("a").await;
+    let mut upload = begin_stream(&client, &number).await;
+    for key in ["first", "second"] {
+        upload.write_all(&chunk(key)).await.unwrap();
+        eventually(CONDITION_TIMEOUT, async || client.text("a", key).await.is_some()).await;
+    }
+    // No other holder sends its number, so the fence keeps its token.
+    program.unlock("a").await;
+    let rest = [chunk("late"), b"0\r\n\r\n".to_vec()].concat();
+    upload.write_all(&rest).await.unwrap();
+    let problem = HttpResponse::read(upload).await.problem(412, "token-stale");
+    assert_json(&problem, &json!({"written": 2, "failed": [], "last_line": 2}));
+    assert_eq!(client.text("a", "late").await, None);
+}
+
 macro_rules! with_etcd_and_zookeeper {
     ($($test:ident)*) => {
         mod etcd {
@@ -217,6 +242,7 @@ with_etcd_and_zookeeper! {
     holder_writes_with_its_number_while_it_has_the_lock
     fenced_read_sees_every_write_of_the_last_holder
     holder_ends_its_turn_with_its_number
+    stream_of_records_ends_with_the_lock
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::io::AsyncWriteExt;
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client},
@@ -31,7 +31,7 @@ fn write(client: &HttpClient, token: &str, body: impl Into<reqwest::Body>) -> Ht
 }
 
 /// Returns a line that writes a record, as a chunk of a body.
-fn chunk(key: &str) -> Vec<u8> {
+pub fn chunk(key: &str) -> Vec<u8> {
     let line = format!("{{\"key\":\"{key}\",\"value\":1}}\n");
     format!("{:x}\r\n{line}\r\n", line.len()).into_bytes()
 }
@@ -58,12 +58,19 @@ async fn lines_are_executed_in_order_and_fail_by_themselves(client: &HttpClient,
     assert_eq!(client.read("a", "last").await.body, b"x");
 }
 
-async fn lost_lease_ends_the_request(client: &HttpClient, token: &str) {
+/// Sends the head of a write to the fence `a`, whose body follows in chunks.
+pub async fn begin_stream(client: &HttpClient, token: &str) -> TcpStream {
     let mut upload = client.connect().await;
     let head = format!(
-        "POST /v1/fences/a/records HTTP/1.1\r\nHost: localhost\r\nFencing-Token: {token}\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
+        "POST /v1/fences/a/records HTTP/1.1\r\nHost: localhost\r\nFencing-Token: {token}\r\n\
+         Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
     );
     upload.write_all(head.as_bytes()).await.unwrap();
+    upload
+}
+
+async fn lost_lease_ends_the_request(client: &HttpClient, token: &str) {
+    let mut upload = begin_stream(client, token).await;
     upload.write_all(b"5\r\nNaN\n\n\r\n").await.unwrap();
     upload.write_all(&chunk("before")).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {

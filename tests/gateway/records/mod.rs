@@ -1,6 +1,6 @@
 //! Records: bytes with a media type and a version, and conditional writes.
 
-mod bulk_writes;
+pub mod bulk_writes;
 mod dry_runs;
 mod idempotency;
 mod merge_patches;
