@@ -25,6 +25,7 @@ mod middleware;
 mod openapi;
 mod problem;
 mod protection_check;
+mod proxy_nonce;
 mod referenced_file;
 mod refused_tokens;
 mod server;

@@ -7,6 +7,7 @@ mod lock_without_token;
 mod locks_without_expiry;
 mod max_wait;
 mod misplaced_tokens;
+mod proxy_nonce;
 mod release_bodies;
 mod slots;
 pub mod tokens;

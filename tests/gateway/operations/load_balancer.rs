@@ -11,7 +11,7 @@ use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
     rows::ServedTables,
     support::{
-        Process, eventually,
+        Process, Proxy, eventually,
         eventually::CONDITION_TIMEOUT,
         gateway::{
             HttpClient, Program,
@@ -124,6 +124,41 @@ async fn nginx_leaves_a_gateway_without_its_database() {
         client.read("a", "k").await.problem(503, "store-unavailable");
     }
     nginx.terminate().await;
+}
+
+#[tokio::test]
+async fn retry_of_a_proxy_gets_the_lease_of_its_first_attempt() {
+    let backend = GatewayBackend::postgres().await;
+    let gateway = backend.gateway().await;
+    let network = Proxy::start(format!("127.0.0.1:{}", gateway.port)).await;
+    let (running, stopped) = (network.addr().port(), Port::reserve());
+    // In one of the last two cases, nginx goes on to its next group of servers after the 503.
+    let cases = [
+        ("haproxy", [running, running]),
+        ("nginx", [running, running]),
+        ("nginx", [running, stopped.number()]),
+        ("nginx", [stopped.number(), running]),
+    ];
+    for (number, (proxy, gateways)) in (1..).zip(cases) {
+        let (mut process, _folder, client) = match proxy {
+            "haproxy" => start_haproxy(gateways).await,
+            _ => start_nginx(NGINX, gateways).await,
+        };
+        // As from a gateway that has lost its database just after the grant.
+        let unavailable =
+            "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+        let lost_grant = network.replace_reply(|bytes| bytes.starts_with(b"POST "), unavailable.into());
+        let options = json!({"once_for": number, "ttl": "5m"});
+        let lease = client.lease("job", options.clone()).await.expect(201);
+        lost_grant.await.unwrap();
+        assert_eq!(lease.json()["number"], number.to_string(), "{proxy}");
+
+        // Each request has a nonce of its own.
+        let skip = client.lease("job", options).await.problem(409, "lock-held");
+        assert_eq!(skip["skip_reason"], "running", "{proxy}");
+        client.release("job", &lease.token()).await.expect(204);
+        process.terminate().await;
+    }
 }
 
 /// Acquires, writes and releases once. No request is retried.

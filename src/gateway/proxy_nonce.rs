@@ -1,0 +1,55 @@
+//! The nonce that a proxy gives to an acquisition.
+//!
+//! A proxy retries an acquisition after a 503, although the first attempt may have got the lease. Without a
+//! nonce, the retry would take that lease for another client's, and a job would be skipped that no client
+//! runs. So the proxy sends the same random id with each attempt of a request.
+//!
+//! The id has a header of its own. A token can be computed from it, and `X-Request-Id` is logged.
+
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, HeaderName};
+
+use super::{
+    Gateway,
+    problem::{ApiError, types::HEADER_MALFORMED},
+};
+use crate::{
+    background_release::{self, UndoGuard},
+    clock::Moment,
+    lease::{AcquireOptions, LeaseKind},
+    name::FenceName,
+    token::Nonce,
+};
+
+const PROXY_NONCE: HeaderName = HeaderName::from_static("fencegate-nonce");
+
+/// Returns the nonce in the header `Fencegate-Nonce`, if the request has one.
+pub(super) fn parse(headers: &HeaderMap) -> Result<Option<Nonce>, ApiError> {
+    let Some(value) = headers.get(PROXY_NONCE) else {
+        return Ok(None);
+    };
+    let nonce = value.to_str().ok().and_then(|text| text.parse().ok());
+    nonce.map(Some).ok_or_else(|| {
+        let detail = "the header Fencegate-Nonce must have 32 hexadecimal digits in lower case: correct the \
+            proxy that sets it";
+        ApiError::new(HEADER_MALFORMED, detail)
+    })
+}
+
+/// Returns a guard that releases whatever the acquisition has got. Disarm it once the request has a response.
+///
+/// An acquisition with a nonce leaves this cleanup to its caller. But the client does not know the proxy's
+/// nonce, and the proxy does not retry a request whose client has disconnected.
+pub(super) fn undo_on_disconnect(
+    gateway: Arc<Gateway>,
+    fence: FenceName,
+    kind: LeaseKind,
+    options: AcquireOptions,
+) -> UndoGuard<impl Future<Output = ()> + Send> {
+    UndoGuard::new(async move {
+        // Box the large future, so that a waiting request needs no memory for it.
+        let undo = || Box::pin(gateway.locks.undo_acquisition(&fence, kind, &options));
+        background_release::retry_until(&fence, Moment::now() + options.ttl, undo).await;
+    })
+}
