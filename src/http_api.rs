@@ -26,6 +26,9 @@ pub(crate) const RUN_REASON: &str = "run-reason";
 /// The header with which the response to a forced release names the service that may still have the lock.
 pub(crate) const LOCK_MAY_REMAIN: &str = "lock-may-remain";
 
+/// The header in which a client repeats a path that a proxy may change. It has no prefix and no query.
+pub(crate) const SENT_PATH: &str = "fencegate-path";
+
 /// The longest `wait` that fencegate's clients send in one request, which is the default limit of a gateway.
 /// For a longer wait, they repeat the request with the same nonce.
 pub(crate) const MAX_REQUEST_WAIT: Duration = Duration::from_secs(300);

@@ -51,7 +51,9 @@ impl Client {
         }
         // Apache may merge only the slashes that follow its own prefix, which changes no key. This route
         // rejects a GET, so the test needs neither a right nor the database.
-        let request = self.request(Method::GET, "/v1//transactions").build();
+        let request = self
+            .request_without_path_check(Method::GET, "/v1//transactions")
+            .build();
         let request = request.map_err(|error| ClientError::Request(error.to_string()))?;
         let url = request.url().clone();
         match self.execute(request).await? {
@@ -70,7 +72,7 @@ impl Client {
 
     /// Returns whether a GET of this path succeeds, with a body that begins with these bytes.
     async fn is_served(&self, path: &str, beginning: &[u8]) -> Result<bool, ClientError> {
-        let request = self.request(Method::GET, path).build();
+        let request = self.request_without_path_check(Method::GET, path).build();
         let request = request.map_err(|error| ClientError::Request(error.to_string()))?;
         let (status, _, body) = self.execute(request).await?;
         Ok(status.is_success() && body.starts_with(beginning))

@@ -9,7 +9,7 @@ use reqwest::{Method, RequestBuilder, StatusCode, header};
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, ProblemDetails, error::describe, redirect};
-use crate::{clock::Moment, retry::Backoff, store::Condition, token::Token};
+use crate::{clock::Moment, http_api::SENT_PATH, retry::Backoff, store::Condition, token::Token};
 
 /// Timeout of a request, in addition to the time that an acquisition waits.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,7 +56,19 @@ pub(super) struct GatewayResponse {
 }
 
 impl Client {
+    /// Begins a request. A path that a proxy may change is repeated in a header, so that the gateway rejects
+    /// the request instead of using another key.
     pub(super) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        let request = self.request_without_path_check(method, path);
+        let path = path.split_once('?').map_or(path, |(path, _query)| path);
+        if path.contains("//") || path.contains("%2F") {
+            request.header(SENT_PATH, path)
+        } else {
+            request
+        }
+    }
+
+    pub(super) fn request_without_path_check(&self, method: Method, path: &str) -> RequestBuilder {
         self.http
             .request(method, self.gateways.url_of(path))
             .timeout(REQUEST_TIMEOUT)

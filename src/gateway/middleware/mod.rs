@@ -5,6 +5,7 @@ mod authentication;
 mod connection_close;
 mod decline;
 pub(super) mod origin_check;
+mod path_check;
 mod trace_context;
 mod unread_body;
 pub(super) mod write_timeout;
@@ -74,6 +75,9 @@ async fn answer(
     match authenticate(gateway, &mut request) {
         Ok(principal) => *client = Some(principal),
         Err(error) => return error.into_response(),
+    }
+    if let Err(error) = path_check::check(&request) {
+        return error.into_response();
     }
     if decline::is_wanted(gateway, &request) {
         return decline::respond(request).await;

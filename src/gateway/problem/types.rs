@@ -54,6 +54,7 @@ problem_types! {
     STATEMENT_CANCELLED, SERVICE_UNAVAILABLE, false, "statement-cancelled", "The statement was cancelled";
     NOT_READY, SERVICE_UNAVAILABLE, true, "not-ready", "The database is not set up";
     NAME_MALFORMED, BAD_REQUEST, false, "name-malformed", "The name is invalid";
+    PATH_CHANGED, BAD_REQUEST, false, "path-changed", "The path was changed on the way to the gateway";
     QUERY_MALFORMED, BAD_REQUEST, false, "query-malformed", "The query is malformed";
     HEADER_MALFORMED, BAD_REQUEST, false, "header-malformed", "A header is malformed";
     BODY_MALFORMED, BAD_REQUEST, false, "body-malformed", "The body is malformed";

@@ -2,7 +2,10 @@
 
 use std::{cell::Cell, time::Duration};
 
-use fencegate::client::{Client, RowFilter, WriteOptions};
+use fencegate::{
+    RecordKey,
+    client::{Client, ClientError, RowFilter, RowKey, WriteOptions},
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -255,6 +258,46 @@ async fn wait_is_longer_than_the_timeout_of_a_proxy() {
     drop(client.acquire("a", CONDITION_TIMEOUT).await.unwrap());
 }
 
+#[track_caller]
+fn assert_path_changed(error: ClientError) {
+    let name = error.problem().map(|problem| problem.name());
+    assert_eq!(name, Some("path-changed"), "{error}");
+}
+
+#[tokio::test]
+async fn row_with_a_slash_is_reached_below_a_path_or_the_request_fails() {
+    let create = "create table file (path text primary key)";
+    let mut served = ServedTables::start(&[create], &["file:fence=index"]).await;
+    let token = served.client.acquire("index").await.parse().unwrap();
+    let raw_path = "if ($request_uri ~ ^/locks(/.*)) { proxy_pass http://gateways$1; }";
+    for (rule, decodes) in [("proxy_pass http://gateways/;", true), (raw_path, false)] {
+        let insert = "truncate file; insert into file values ('./notes'), ('notes'), ('100% ä?')";
+        served.sql.must(insert).await;
+        let location =
+            format!("location /locks/ {{ proxy_set_header Host $http_host; {rule} }}\nlocation / {{");
+        let configuration = NGINX.replace("location / {", &location);
+        let (mut nginx, _folder, http) = start_nginx(&configuration, [served.client.port(); 2]).await;
+        let client = Client::new(&format!("http://127.0.0.1:{}/locks", http.port())).unwrap();
+        let files = client.table(&"index".parse().unwrap(), "file");
+        let delete = async |key| {
+            files
+                .delete(&token, &RowKey::new(key), &WriteOptions::default())
+                .await
+        };
+        delete("100% ä?").await.unwrap();
+        let left = if decodes {
+            assert_path_changed(delete("./notes").await.unwrap_err());
+            "./notes notes"
+        } else {
+            delete("./notes").await.unwrap();
+            "notes"
+        };
+        let paths = "select string_agg(path, ' ' order by length(path) desc) from file";
+        assert_eq!(served.sql.text(paths).await, left);
+        nginx.terminate().await;
+    }
+}
+
 /// Below a path, nginx sends its own form of the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nginx_keeps_records_with_several_slashes_apart() {
@@ -277,10 +320,20 @@ async fn nginx_keeps_records_with_several_slashes_apart() {
         let client = Client::new(&url).unwrap();
         let lease = client.acquire(severity, CONDITION_TIMEOUT).await.unwrap();
         for key in ["a/b", "a//b"] {
-            let key = key.parse().unwrap();
-            let put = lease.put(&key, b"v".to_vec(), "text/plain", WriteOptions::default());
-            put.await.unwrap();
+            let key: RecordKey = key.parse().unwrap();
+            let put = lease.put(
+                &key,
+                key.to_string().into_bytes(),
+                "text/plain",
+                WriteOptions::default(),
+            );
+            if records == 1 && key.as_str() == "a//b" {
+                assert_path_changed(put.await.unwrap_err());
+            } else {
+                put.await.unwrap();
+            }
         }
+        assert_eq!(gateway.client().text(severity, "a/b").await.unwrap(), "a/b");
         let listed = gateway
             .client()
             .get(&format!("/v1/fences/{severity}/records"))

@@ -128,3 +128,20 @@ async fn slashes_of_a_key_may_be_encoded() {
     "#;
     sqlite_client().await.exchange([], table).await;
 }
+
+#[tokio::test]
+async fn path_must_name_the_same_key_as_its_header() {
+    let table = r#"
+        POST a/lease | {"ttl": "5m"} -> 201 | {"token": "<a>"}
+        PUT a/records/x/y | token: $a | first -> 201
+        (PUT|DELETE|GET) a/records/x/y | token: $a | fencegate-path: /v1/fences/a/records/x//y
+        PUT a/records/x/y | token: $a | fencegate-path: /v1/fences/(b/records/x/y|a/records/.%2Fx/y|%zz)
+        -> 400 path-changed
+        GET a/records/x/y -> 200 | first
+
+        # A proxy may encode other characters than the client.
+        PUT a/records/x//%79:%c3%a4 | token: $a | fencegate-path: /v1/fences/a/records/x//y%3A%C3%A4 | second
+        -> 201 | {"key": "x//y:ä"}
+    "#;
+    sqlite_client().await.exchange([], table).await;
+}
