@@ -29,16 +29,19 @@ spec:
         - name: urls
           secret:
             secretName: fencegate
-            items: [{ key: store, path: store }, { key: locks, path: locks }]
+            items:
+              - { key: store, path: store }
+              - { key: locks, path: locks }
+              - { key: clients, path: clients.toml }
       containers:
         - name: fencegate
           image: fencegate
-          # No TLS and no authentication: the NetworkPolicy below lets only some pods in.
+          # No TLS, so API keys and tokens cross the network unencrypted. deploy/production adds TLS.
           args:
             - serve
             - --listen=0.0.0.0:7411
             - --allow-plaintext
-            - --allow-unauthenticated
+            - --clients=/etc/fencegate/clients.toml
             - --drain-notice=10s
             - --drain-timeout=25s
           # Files, because Kubernetes updates them when the Secret changes. New connections use the new password.
@@ -94,6 +97,7 @@ spec:
     matchLabels: { app.kubernetes.io/name: fencegate }
 ---
 # Pods with the label `fencegate-client: "true"` reach the gateways, and Prometheus in any namespace.
+# They still need an API key, because a cluster may ignore this policy.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,9 +1,9 @@
-# Two gateways without authentication or TLS, and the job that migrates their database. deploy/production adds
-# both, and a served table: see docs/production.md. To do without them:
+# Two gateways without TLS, and the job that migrates their database. deploy/production adds TLS and a served
+# table: see docs/production.md. To do without them, write a clients file as in docs/security.md, and run:
 #
 #     kubectl create secret generic fencegate \
 #         --from-literal=store=postgres://fencegate_gateway:...@db/app --from-literal=locks=etcd://etcd:2379 \
-#         --from-literal=migrate-store=postgres://fencegate_owner:...@db/app
+#         --from-literal=migrate-store=postgres://fencegate_owner:...@db/app --from-file=clients=clients.toml
 #     kubectl apply -k deploy/kubernetes
 #
 # Start that etcd with --auto-compaction-mode=revision --auto-compaction-retention=10000, or it fills up.

@@ -7,10 +7,15 @@ metadata:
 spec:
   selector:
     matchLabels: { app.kubernetes.io/name: fencegate }
-  # For the gateways of deploy/production, add `scheme: https`, a `tlsConfig` with their authority and name, and
-  # an `authorization` with the API key of a client, which needs no rights.
+  # For deploy/production, add `scheme: https`, and a `tlsConfig` with the gateways' authority and name.
   endpoints:
-    - { port: http, path: /metrics, interval: 15s }
+    - port: http
+      path: /metrics
+      interval: 15s
+      # The API key of a client, which needs no rights:
+      #     kubectl create secret generic fencegate-prometheus --from-file=key=prometheus.key
+      authorization:
+        credentials: { name: fencegate-prometheus, key: key }
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

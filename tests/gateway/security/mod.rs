@@ -6,6 +6,7 @@ mod certificate_names;
 mod clients_file;
 mod clients_reload;
 pub mod jwt;
+mod kubernetes;
 mod origin_check;
 mod rights;
 mod secrets;
