@@ -244,7 +244,9 @@ pub enum RowOperationKind {
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = RowOperation))]
 #[serde(deny_unknown_fields)]
 pub struct RowOperationRequest {
+    // Inline, because a generated Go client would declare the constants of `OperationKind` twice.
     #[serde(default)]
+    #[cfg_attr(feature = "gateway", schema(inline))]
     pub op: RowOperationKind,
     pub fence: String,
     pub table: String,

@@ -115,7 +115,6 @@ def load_ruby(project: Project) -> None:
 
 
 def use_python(project: Project) -> None:
-    """This generator gets the exact description."""
     options = f"--url={project.gateway}/openapi.json --meta=none --output-path=generated"
     project.shell(f"'{sys.executable}' -m openapi_python_client generate {options}")
     sys.path.append(str(project.folder))
@@ -129,7 +128,7 @@ def use_python(project: Project) -> None:
         assert response.status_code < 300, response
         return json.loads(response.content)
 
-    written = call("put_row", "7/a%2Fb", body=models.PutRowBody.from_dict({"cents": 5}))
+    written = call("put_row", "7/a%2Fb", body={"cents": 5})
     assert written["key"] == "7/a%2Fb", written
     row = call("read_row", written["key"])
     assert row == {"invoice": 7, "item": "a/b", "cents": 5}, row

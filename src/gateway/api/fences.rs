@@ -30,15 +30,15 @@ use crate::{
 pub(super) struct FenceQuery {
     /// Prefix of the names to list.
     #[serde(default)]
-    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     prefix: String,
     /// A part of the names to list. The case of ASCII letters does not matter.
     #[serde(default)]
-    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     search: String,
     /// The `next` of the previous page.
     #[serde(default)]
-    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     after: String,
     /// Maximum length of the page. Defaults to 100.
     #[param(value_type = Option<u32>, minimum = 1, maximum = 1000)]

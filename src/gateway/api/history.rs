@@ -31,11 +31,11 @@ pub(super) struct HistoryQuery {
 pub(super) struct TroubleQuery {
     /// Prefix of the names to list.
     #[serde(default)]
-    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     prefix: String,
     /// A part of the names to list. The case of ASCII letters does not matter.
     #[serde(default)]
-    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     search: String,
     /// Maximum length of each list. Defaults to 100.
     #[param(value_type = Option<u32>, minimum = 1, maximum = 1000)]

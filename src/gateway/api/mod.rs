@@ -36,8 +36,6 @@ pub(super) use health::{HealthState, LIVEZ_PATH, METRICS_PATH, READYZ_PATH, is_p
 /// The description that the gateway serves.
 pub static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| openapi::to_json(described_routes()));
 
-static PORTABLE_OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| openapi::portable::derive(&OPENAPI_JSON));
-
 /// All routes, with their descriptions.
 fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
     openapi::router()
@@ -75,25 +73,21 @@ fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
               responses::Describe),
 )]
 async fn describe() -> Response {
-    description_response(&OPENAPI_JSON)
+    let headers = [
+        (header::CONTENT_TYPE, "application/json"),
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, OPENAPI_JSON.as_str()).into_response()
 }
 
-/// Get the description for openapi-generator and openapi-typescript
+/// Get the same description as at `/openapi.json`
 #[utoipa::path(
     get, path = "/openapi-portable.json", operation_id = "describePortable", tag = "monitoring",
     responses((status = 200, description = "OpenAPI 3.1", body = Object, content_type = "application/json"),
               responses::Describe),
 )]
 async fn describe_portable() -> Response {
-    description_response(&PORTABLE_OPENAPI_JSON)
-}
-
-fn description_response(json: &'static str) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, "application/json"),
-        (header::CACHE_CONTROL, "no-cache"),
-    ];
-    (headers, json).into_response()
+    describe().await
 }
 
 fn probes() -> OpenApiRouter<Arc<Gateway>> {

@@ -247,13 +247,13 @@ impl RowWriteRequest {
     post, path = "/v1/fences/{fence}/tables/{table}", operation_id = "insertRow", tag = "rows",
     params(parameters::Fence, parameters::Table, parameters::Token, parameters::IdempotencyKey, parameters::Prefer,
            parameters::OnConflict),
-    request_body(content = Object,
+    request_body(content = Value,
                  description = "An object with values by the names of their columns, or an array of these"),
     responses(
-        (status = 200, body = WrittenRows,
+        (status = 200, body = Value,
          description = "No row is new. The body is a `WrittenRows`. With `Prefer: return=representation`, \
                         it is an array of the rows"),
-        (status = 201, body = WrittenRow,
+        (status = 201, body = Value,
          description = "A row is new. The body is a `WrittenRow` for a single object without a \
                         `resolution`, and otherwise a `WrittenRows`. With `Prefer: return=representation`, \
                         it is an object with the row's columns in the first case, and an array of the rows \
@@ -297,13 +297,13 @@ pub(super) async fn insert(write: RowWriteRequest, PlainBody(body): PlainBody) -
     put, path = "/v1/fences/{fence}/tables/{table}/{*key}", operation_id = "putRow", tag = "rows",
     params(parameters::Fence, parameters::Table, parameters::Row, parameters::Token, parameters::Conditions,
            parameters::IdempotencyKey, parameters::Prefer),
-    request_body(content = Object, description = "An object with values by the names of their columns"),
+    request_body(content = Value, description = "An object with values by the names of their columns"),
     responses(
-        (status = 200, body = WrittenRow,
+        (status = 200, body = Value,
          description = "The row was replaced. The body is a `WrittenRow`. \
                         With `Prefer: return=representation`, it is an object with the row's columns",
          headers(("ETag" = String, description = "The version"))),
-        (status = 201, body = WrittenRow,
+        (status = 201, body = Value,
          description = "The row is new. The body is a `WrittenRow`. \
                         With `Prefer: return=representation`, it is an object with the row's columns",
          headers(("ETag" = String, description = "The version"))),
@@ -324,9 +324,9 @@ pub(super) async fn put(write: RowWriteRequest, PlainBody(body): PlainBody) -> R
     patch, path = "/v1/fences/{fence}/tables/{table}/{*key}", operation_id = "patchRow", tag = "rows",
     params(parameters::Fence, parameters::Table, parameters::Row, parameters::Token, parameters::Conditions,
            parameters::IdempotencyKey, parameters::Prefer),
-    request_body(content = Object, description = "An object with values by the names of their columns"),
+    request_body(content = Value, description = "An object with values by the names of their columns"),
     responses(
-        (status = 200, body = WrittenRow,
+        (status = 200, body = Value,
          description = "The row was updated. The body is a `WrittenRow`. \
                         With `Prefer: return=representation`, it is an object with the row's columns",
          headers(("ETag" = String, description = "The version"))),

@@ -54,11 +54,11 @@ impl<S: Sync> FromRequestParts<S> for NoQuery {
 pub struct ListQuery {
     /// Prefix of the names to list.
     #[serde(default)]
-    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     pub prefix: String,
     /// The `next` of the previous page.
     #[serde(default)]
-    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     pub after: String,
     /// Maximum length of the page. Defaults to 100.
     #[param(value_type = Option<u32>, minimum = 1, maximum = 1000)]

@@ -47,7 +47,7 @@ fn identify_client(gateway: &Gateway, request: &Request) -> Result<Authenticated
     }
 }
 
-/// Returns whether a route needs no authentication: health, the API's descriptions and the dashboard's page,
+/// Returns whether a route needs no authentication: health, the API's description and the dashboard's page,
 /// which contain no data.
 fn is_public(gateway: &Gateway, request: &Request) -> bool {
     let route = request.extensions().get::<MatchedPath>();

@@ -2,9 +2,13 @@
 //!
 //! Each route is registered together with its description. This file adds the parts that the macros cannot
 //! express.
+//!
+//! Code generators must be able to translate every schema, and `make test-generated-client` runs them. So the
+//! bodies of writes of rows are untyped: their shape depends on the request, and a generated client that
+//! cannot tell the alternatives apart reports an error for a write that has committed. And no pattern has an
+//! escape above ASCII, which Ruby cannot load.
 
 pub(super) mod parameters;
-pub(super) mod portable;
 pub(super) mod responses;
 
 use std::sync::Arc;
@@ -14,16 +18,17 @@ use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::Gateway;
-use crate::http_api::ProblemDetails;
+use crate::{
+    http_api::{ProblemDetails, WrittenRow},
+    store::WrittenRows,
+};
 
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "fencegate",
         description = "Leases with fencing tokens, and records and rows that refuse stale writers. Errors other than 429 are problems (RFC 9457) with a stable \
-                       `type`. Later versions may add types, so treat an unknown one by its status.\n\n\
-                       For openapi-generator and openapi-typescript, use `/openapi-portable.json`. It has \
-                       the routes of `/openapi.json`, with schemas that these generators can translate.",
+                       `type`. Later versions may add types, so treat an unknown one by its status.",
     ),
     tags(
         (name = "leases", description = "Acquire, renew and release leases"),
@@ -32,7 +37,8 @@ use crate::http_api::ProblemDetails;
         (name = "rows", description = "Fenced writes and reads of rows in the tables of `--table`, and calls of `--function`"),
         (name = "monitoring", description = "Refused writes, events, health and metrics"),
     ),
-    components(schemas(ProblemDetails)),
+    servers((url = "/")),
+    components(schemas(ProblemDetails, WrittenRow, WrittenRows)),
 )]
 struct ApiDescription;
 
@@ -46,6 +52,7 @@ pub(super) fn to_json(routes: OpenApiRouter<Arc<Gateway>>) -> String {
     // Serializing plain fields cannot fail.
     let mut api = serde_json::to_value(routes.into_openapi()).unwrap_or_default();
     complete(&mut api);
+    open_free_form_objects(&mut api);
     format!("{api:#}\n")
 }
 
@@ -56,13 +63,15 @@ fn complete(api: &mut Value) {
     }
     // Describe a record's value as bytes, and not as a list of numbers.
     let record = &mut api["paths"]["/v1/fences/{fence}/records/{*key}"];
-    record["put"]["requestBody"]["content"]["application/octet-stream"]["schema"] =
-        json!({"type": "string", "format": "binary"});
-    record["get"]["responses"]["200"]["content"]["*/*"] = json!({});
+    let bytes = json!({"schema": {"type": "string", "format": "binary"}});
+    record["put"]["requestBody"]["content"]["application/octet-stream"] = bytes.clone();
+    record["get"]["responses"]["200"]["content"] = json!({"application/octet-stream": bytes, "*/*": bytes});
     add_head_request(record, "headRecord", "Read the version and the type of a record");
     let row = &mut api["paths"]["/v1/fences/{fence}/tables/{table}/{*key}"];
     add_head_request(row, "headRow", "Read the version of a row");
-    describe_row_bodies(&mut api["paths"]);
+    let insert = &mut api["paths"]["/v1/fences/{fence}/tables/{table}"]["post"];
+    let line = json!({"type": "object", "description": "Values by the names of their columns"});
+    insert["requestBody"]["content"]["application/x-ndjson"] = json!({"schema": line});
     // These bodies may be left out. With a `null` alternative, a generated Python client fails to do that.
     for method in ["post", "put"] {
         let body = &mut api["paths"]["/v1/fences/{fence}/lease"][method]["requestBody"];
@@ -70,7 +79,7 @@ fn complete(api: &mut Value) {
         *schema = schema["oneOf"][0].take();
     }
     let call = &mut api["paths"]["/v1/fences/{fence}/functions/{function}"]["post"];
-    call["requestBody"]["content"]["application/json"]["schema"]["type"] = json!("object");
+    call["requestBody"]["content"]["application/json"]["schema"] = json!({});
     // Link the response of an acquisition to the requests that use its token. With `limit`, the lease
     // has another fence than the request.
     let use_token = |operation| {
@@ -112,10 +121,12 @@ fn complete(api: &mut Value) {
         .filter_map(Value::as_object_mut)
         .flat_map(Map::values_mut)
     {
-        if operation["responses"]["401"].is_object() {
+        operation["security"] = if operation["responses"]["401"].is_object() {
             // The empty alternative is for gateways without authentication.
-            operation["security"] = json!([{"bearer": []}, {"certificate": []}, {}]);
-        }
+            json!([{"bearer": []}, {"certificate": []}, {}])
+        } else {
+            json!([])
+        };
     }
     // Remove the `*`, which is the router's syntax for a parameter that may contain slashes.
     *paths = std::mem::take(paths)
@@ -124,24 +135,19 @@ fn complete(api: &mut Value) {
         .collect();
 }
 
-/// Adds the bodies that depend on `Prefer`, and on the number of rows.
-fn describe_row_bodies(paths: &mut Value) {
-    let row = json!({"type": "object", "description": "Values by the names of their columns"});
-    let rows = json!({"type": "array", "items": row});
-    let allow = |body: &mut Value, others: &[&Value]| {
-        let schema = &mut body["content"]["application/json"]["schema"];
-        let own = schema.take();
-        *schema = json!({"anyOf": ([&[&own], others].concat())});
-    };
-    let insert = &mut paths["/v1/fences/{fence}/tables/{table}"]["post"];
-    allow(&mut insert["requestBody"], &[&rows]);
-    insert["requestBody"]["content"]["application/x-ndjson"] = json!({"schema": row});
-    let counts = json!({"$ref": "#/components/schemas/WrittenRows"});
-    allow(&mut insert["responses"]["200"], &[&rows]);
-    allow(&mut insert["responses"]["201"], &[&counts, &row, &rows]);
-    let one = &mut paths["/v1/fences/{fence}/tables/{table}/{*key}"];
-    for (method, status) in [("put", "200"), ("put", "201"), ("patch", "200")] {
-        allow(&mut one[method]["responses"][status], &[&row]);
+/// States that an object without listed properties may have any. Otherwise TypeScript lets it have none.
+fn open_free_form_objects(part: &mut Value) {
+    match part {
+        Value::Array(items) => items.iter_mut().for_each(open_free_form_objects),
+        Value::Object(members) => {
+            let kind = members.get("type").unwrap_or(&Value::Null);
+            let is_object = kind == "object" || *kind == json!(["object", "null"]);
+            if is_object && !members.contains_key("properties") {
+                members.entry("additionalProperties").or_insert(json!(true));
+            }
+            members.values_mut().for_each(open_free_form_objects);
+        }
+        _ => {}
     }
 }
 

@@ -28,8 +28,8 @@ macro_rules! parameters {
 }
 
 parameters! {
-    Fence: [path("fence", FenceName::MAX_LENGTH, r"^[^/\x00-\x1f\x7f-\x9f]+$", "Name of the fence: at most 200 bytes of UTF-8, without slashes and control characters.")];
-    Record: [path("key", RecordKey::MAX_LENGTH, r"^[^\x00-\x1f\x7f-\x9f]+$", "Key of the record: at most 1,024 bytes of UTF-8, without control characters. It may contain slashes.")];
+    Fence: [path("fence", FenceName::MAX_LENGTH, r"^[^/\x00-\x1f\x7f]+$", "Name of the fence: at most 200 bytes of UTF-8, without slashes and control characters.")];
+    Record: [path("key", RecordKey::MAX_LENGTH, r"^[^\x00-\x1f\x7f]+$", "Key of the record: at most 1,024 bytes of UTF-8, without control characters. It may contain slashes.")];
     Table: [any_path("table", "Name of the table, as in the gateway's `--table`, without quotes.")];
     Row: [any_path("key", "Primary key of the row. Slashes separate the values of a composite key, \
                            each of which is percent-encoded. A composite key may be encoded once more as a whole.")];
@@ -95,13 +95,12 @@ fn query(name: &str, kind: Type, description: &str) -> Parameter {
     parameter
 }
 
-/// An object, each of whose members is a parameter of the query.
+/// An object, each of whose members is a parameter of the query. It is free-form, because a generated Java
+/// client makes no parameters from a map of strings.
 fn filters() -> Parameter {
     let description = "Filters by the names of their columns. Each is `OPERATOR.VALUE`, with the operator `eq`, `neq`, \
                        `lt`, `lte`, `gt`, `gte`, `in` or `is`.";
     let mut parameter = query("filters", Type::Object, description);
-    let text = ObjectBuilder::new().schema_type(Type::String);
-    parameter.schema = Some(ObjectBuilder::new().additional_properties(Some(text)).into());
     parameter.style = Some(ParameterStyle::Form);
     parameter.explode = Some(true);
     parameter

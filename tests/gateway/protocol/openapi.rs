@@ -1,4 +1,4 @@
-//! The OpenAPI description: complete, and the same as `docs/openapi.json`. The portable one follows it.
+//! The OpenAPI description: complete, and the same as `docs/openapi.json`.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,7 @@ fn operations_are_complete() {
             "{method} {path}"
         );
         assert_eq!(
-            operation["security"].is_array(),
+            operation["security"] != json!([]),
             needs_credentials,
             "{method} {path}"
         );
@@ -85,8 +85,10 @@ fn optional_bodies_have_no_null_alternative() {
         let body = &operation["requestBody"];
         if body.is_object() && body["required"] != true {
             let schema = &body["content"]["application/json"]["schema"];
-            let is_object = schema["$ref"].is_string() || schema["type"] == "object";
-            assert!(is_object, "{method} {path}: {schema}");
+            assert!(
+                schema["$ref"].is_string() || *schema == json!({}),
+                "{method} {path}: {schema}"
+            );
             optional.push(operation["operationId"].clone());
         }
     }
@@ -112,41 +114,59 @@ fn objects(pointer: &str, part: &Value) -> Vec<String> {
     found
 }
 
-/// `make test-generated-client` gives this description to the generators.
+/// `make test-generated-client` gives the description to the generators.
 #[tokio::test]
-async fn portable_description_has_the_same_routes_without_alternatives() {
+async fn both_paths_serve_a_description_that_generators_can_translate() {
     let client = sqlite_client().await;
-    let exact = client.get("/openapi.json").await.json();
-    let portable = client.get("/openapi-portable.json").await.json();
+    let api = client.get("/openapi.json").await.json();
+    assert!(api == client.get("/openapi-portable.json").await.json());
 
-    let routes = |api: &Value| -> Vec<String> {
-        let all = objects("/paths", &api["paths"]).into_iter();
-        // Paths, methods, and their parameters and responses.
-        all.filter(|pointer| pointer.matches('/').count() <= 5 && !pointer.contains("/security/"))
-            .collect()
-    };
-    assert_eq!(routes(&portable), routes(&exact));
-
-    for pointer in objects("", &portable) {
-        if let Some(target) = portable.pointer(&pointer).unwrap()["$ref"].as_str() {
-            assert!(portable.pointer(&target[1..]).is_some(), "{pointer}: {target}");
+    for pointer in objects("", &api) {
+        let object = api.pointer(&pointer).unwrap();
+        assert!(object["anyOf"].is_null(), "{pointer}");
+        if let Some(target) = object["$ref"].as_str() {
+            assert!(api.pointer(&target[1..]).is_some(), "{pointer}: {target}");
         }
+        let pattern = object["pattern"].as_str().unwrap_or_default();
+        assert!(
+            !pattern.contains(r"\x8") && !pattern.contains(r"\x9"),
+            "{pointer}"
+        );
     }
 
-    let mut untyped = objects("", &exact);
-    untyped.retain(|pointer| exact.pointer(pointer).unwrap()["anyOf"].is_array());
-    assert_eq!(untyped.len(), 6, "{untyped:?}");
-    for pointer in untyped {
-        assert_eq!(portable.pointer(&pointer), Some(&json!({})), "{pointer}");
-        // Only the body's description is left to name the shapes.
-        let (body, _) = pointer.split_once("/content/").unwrap();
-        let description = portable.pointer(body).unwrap()["description"].as_str().unwrap();
-        for shape in exact.pointer(&pointer).unwrap()["anyOf"].as_array().unwrap() {
-            let name = match shape["$ref"].as_str() {
-                Some(target) => format!("`{}`", target.rsplit('/').next().unwrap()),
-                None => shape["type"].as_str().unwrap().to_owned(),
-            };
-            assert!(description.contains(&name), "{body} must name {name}");
+    // The shape of these bodies depends on the request, so only their descriptions name it.
+    let (table, row) = (
+        "/v1/fences/{fence}/tables/{table}",
+        "/v1/fences/{fence}/tables/{table}/{key}",
+    );
+    for (path, method, status, shapes) in [
+        (table, "post", "200", &["`WrittenRows`", "array"][..]),
+        (
+            table,
+            "post",
+            "201",
+            &["`WrittenRow`", "`WrittenRows`", "object", "array"],
+        ),
+        (row, "put", "200", &["`WrittenRow`", "object"]),
+        (row, "put", "201", &["`WrittenRow`", "object"]),
+        (row, "patch", "200", &["`WrittenRow`", "object"]),
+    ] {
+        let operation = &api["paths"][path][method];
+        let response = &operation["responses"][status];
+        for body in [&operation["requestBody"], response] {
+            assert_eq!(
+                body["content"]["application/json"]["schema"],
+                json!({}),
+                "{method} {path}"
+            );
         }
+        let description = response["description"].as_str().unwrap();
+        assert!(
+            shapes.iter().all(|shape| description.contains(shape)),
+            "{description}"
+        );
+    }
+    for name in ["WrittenRow", "WrittenRows"] {
+        assert!(api["components"]["schemas"][name].is_object(), "{name}");
     }
 }

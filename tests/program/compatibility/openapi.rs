@@ -81,6 +81,9 @@ fn current_facts() -> Facts {
     for (name, schema) in api["components"]["schemas"].as_object().unwrap() {
         add_schema(&mut facts, name, schema);
     }
+    // Up to 0.1.14, this enum was a schema with a name.
+    let kind = &api["components"]["schemas"]["RowOperation"]["properties"]["op"];
+    facts.insert("RowOperationKind has".into(), names(&kind["enum"]));
     facts
 }
 
