@@ -168,6 +168,10 @@ class Transport:
             headers["Content-Type"] = "application/json"
         if token:
             headers["Fencing-Token"] = Secret(token)
+        route = path.partition("?")[0]
+        if "//" in route or "%2F" in route:
+            # If a proxy changes this path, the gateway rejects the request instead of using another key.
+            headers["Fencegate-Path"] = route
         if key := credential or self.credential.read():
             headers["Authorization"] = Secret(f"Bearer {key}")
         place = self._place
