@@ -238,6 +238,8 @@ export class Gateways {
       'Content-Type': 'application/json',
       ...(credential && { Authorization: `Bearer ${credential}` }),
       ...(token && { 'Fencing-Token': token }),
+      // If a proxy changes this path, the gateway rejects the request instead of using another key.
+      ...(/\/\/|%2F/.test(request.path) && { 'Fencegate-Path': request.path }),
     }
     const options = {
       method,
