@@ -114,7 +114,8 @@ pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]
 }
 
 /// Like [`send`], and runs the statements of `cleanup` after the commit, in the same round trip. Their
-/// failure does not change the outcome. Also returns whether all statements have succeeded.
+/// failure does not change the outcome. Also returns whether the session is clean, which it is not if
+/// `cleanup` has failed, or its last statement has returned a row.
 pub(crate) async fn send_and_clean_up(
     connection: &mut PgConnection,
     last_statements: &[&str],
@@ -128,14 +129,18 @@ pub(crate) async fn send_and_clean_up(
     if connection.is_in_transaction() {
         statements.push("begin");
     }
-    let (mut completed, mut rows) = (0, Vec::new());
+    let (mut completed, mut rows, mut is_clean) = (0, Vec::new(), true);
     let sent = replicated(async {
         let mut results = connection.fetch_many(AssertSqlSafe(statements.join("; ")));
         loop {
             match results.try_next().await {
-                Ok(Some(Either::Left(_))) => completed += 1,
+                Ok(Some(Either::Left(result))) => {
+                    completed += 1;
+                    is_clean = result.rows_affected() == 0;
+                }
+                Ok(Some(Either::Right(_))) if completed > before_commit => {}
                 Ok(Some(Either::Right(row))) => rows.push(row),
-                Ok(None) => return Ok(true),
+                Ok(None) => return Ok(is_clean),
                 // A cancel that arrives during a commit hits whatever comes next.
                 Err(_) if completed > before_commit => return Ok(false),
                 Err(error) => return Err(error),
@@ -143,7 +148,7 @@ pub(crate) async fn send_and_clean_up(
         }
     });
     match sent.await {
-        Ok(is_complete) => (CommitOutcome::Committed(rows), is_complete),
+        Ok(is_clean) => (CommitOutcome::Committed(rows), is_clean),
         Err(error) => (CommitOutcome::of_error(error, completed >= before_commit), false),
     }
 }

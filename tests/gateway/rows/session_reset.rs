@@ -18,12 +18,15 @@ const FUNCTIONS: &str = "
             'cursors', array(select name from pg_cursors where is_holdable), 'text', 'Gr' || chr(246) || 'n',
             'tenant', coalesce(current_setting('app.tenant', true), ''),
             'region', coalesce(current_setting('app.region', true), ''),
+            'others', concat(current_setting('app.zone', true), current_setting('app.grö', true)),
             'settings', (select jsonb_object_agg(name, setting) from pg_settings
                           where name !~ '^plpgsql')) $$;
-    create function set_tenant(tenant text) returns text return set_config('app.tenant', tenant, false);
+    create function \"Set Tenant\"(tenant text) returns text return set_config('app.tenant', tenant, false);
     create function litter(tenant text) returns void language plpgsql as $$ begin
-        perform set_tenant(tenant);
-        create temporary table report as select 777 as amount;
+        perform \"Set Tenant\"(tenant);
+        perform set_config($name$app.grö$name$, tenant, false);
+        set app.\"Zone\" = 'tokyo';
+        create temporary table report on commit drop as select 777 as amount;
         execute 'declare amounts cursor with hold for table report';
         insert into note values ('late');
         set app.region = 'tokyo';
@@ -72,6 +75,8 @@ async fn assert_call_leaves_no_trace(url: &str, sql: &mut Session) -> Value {
     call(&client, "tokyo", &tokyo, "litter", 204).await;
     assert_eq!(call(&client, "london", &london, "probe", 200).await, before);
     assert_eq!(sql.text("select seen::text from seen").await, "(tokyo,777)");
+    let mut other_client = Session::open(url).await;
+    assert_eq!(other_client.text("show synchronous_commit").await, "on");
     call(&client, "tokyo", &tokyo, "tidy", 204).await;
     before
 }
@@ -154,25 +159,49 @@ async fn deferred_trigger_runs_as_it_does_in_psql() {
     assert_eq!(sql.text(children).await, "direct pooled");
 }
 
-/// Dropping a table deletes its comments, so the reset waits for the lock until it is cancelled.
+/// PL/pgSQL remembers the row type of the table, and a new table of the same name has another one.
 #[tokio::test]
-async fn call_succeeds_and_its_session_is_closed_if_the_reset_fails() {
+async fn function_that_uses_the_row_type_of_its_temporary_table_can_be_called_again() {
     let backend = Backend::postgres().await;
-    let mut sql = backend.session().await;
+    let create = "
+        create function stage(tenant text) returns jsonb language plpgsql as $$
+        declare staged record;
+        begin
+            create temporary table if not exists staging (name text) on commit delete rows;
+            staged := jsonb_populate_record(null::staging, jsonb_build_object('name', tenant));
+            insert into staging select staged.*;
+            return (select to_jsonb(array_agg(staging)) from staging);
+        end $$";
+    backend.session().await.must(create).await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    for (tenant, url) in [("direct", &backend.url), ("pooled", &pooler.url())] {
+        let client = gateway(url, &["stage"]).await;
+        let token = client.acquire_for(tenant, "1h").await;
+        for _ in 0..3 {
+            assert_eq!(
+                call(&client, tenant, &token, "stage", 200).await,
+                json!([{"name": tenant}])
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn temporary_table_closes_a_direct_session_and_is_dropped_from_a_pooled_one() {
+    let backend = Backend::postgres().await;
     let create = "create function keep(tenant text) returns int language plpgsql as $$ begin
                       create temporary table report ();
                       return pg_backend_pid();
                   end $$";
-    sql.must(create).await;
-    let client = gateway(&backend.url, &["keep"]).await;
-    let token = client.acquire_for("tokyo", "1h").await;
-    let mut blocker = backend.session().await;
-    blocker.must("begin; lock pg_description in share mode").await;
-    let cancel = "select count(pg_cancel_backend(pid)) > 0 from pg_stat_activity
-                   where wait_event_type = 'Lock' and query like '%discard temp'";
-    let (first, ()) = tokio::join!(call(&client, "tokyo", &token, "keep", 200), sql.until(cancel));
-    blocker.must("rollback").await;
-    assert_ne!(call(&client, "tokyo", &token, "keep", 200).await, first);
+    backend.session().await.must(create).await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    for (tenant, url) in [("direct", &backend.url), ("pooled", &pooler.url())] {
+        let client = gateway(url, &["keep"]).await;
+        let token = client.acquire_for(tenant, "1h").await;
+        let first = call(&client, tenant, &token, "keep", 200).await;
+        let second = call(&client, tenant, &token, "keep", 200).await;
+        assert_eq!(first == second, tenant == "pooled");
+    }
 }
 
 /// A commit waits for a standby only at the level `on` or above, and this standby does not exist.
@@ -192,7 +221,7 @@ async fn commit_is_durable_after_the_reset() {
         let request = client.request("POST", &format!("/v1/fences/{tenant}/functions/idle"));
         let response = tokio::spawn(request.token(&token).into_future());
         let waits = "select count(*) > 0 from pg_stat_activity
-                      where wait_event = 'SyncRep' and query like '%discard temp%'";
+                      where wait_event = 'SyncRep' and query like '%pg_my_temp_schema%'";
         sql.until(waits).await;
         set_standby(&mut sql, "").await;
         response.await.unwrap().expect(200);

@@ -1,7 +1,8 @@
 //! Undoes what a served function has left in its session, because the next request may be another tenant's.
 //! The reset shares the round trip of the commit. A rollback needs none, because it undoes all of this.
 //!
-//! A direct session is reset after the commit, and is closed if that fails.
+//! A direct session is reset after the commit, and is closed if that fails. It is also closed if it has a
+//! temporary table, because PL/pgSQL would keep using the row type of a dropped one.
 //!
 //! A pooler's session is reset before the commit, because the gateway cannot close it. `reset all` would also
 //! remove the pooler's own settings, such as the client's encoding and those of PgBouncer's `connect_query`,
@@ -29,12 +30,17 @@ pub(super) const BEFORE_POOLED_COMMIT: [&str; 2] = [
                      where refclassid = 'pg_namespace'::regclass and refobjid = pg_my_temp_schema()) then
              set constraints all immediate;
              discard temp;
+             -- Plans may still refer to the row types of those tables.
+             discard plans;
          end if;
          -- The function's role may lack the privileges for the other settings.
          perform set_config(key, saved ->> key, false) from json_object_keys(roles) key
            where current_setting(key) <> saved ->> key;
          select json_object_agg(key, current_setting(key, true)) into changed
-           from json_each_text(saved) where current_setting(key, true) is distinct from value;
+           from json_each_text(saved)
+          where current_setting(key, true) is distinct from value
+             -- The commit's own `set local` hides a change of these.
+             or key in ('synchronous_commit', 'client_min_messages');
          -- Try a reset first, so that a value from the server's configuration keeps following that file.
          perform case when set_config(key, null, false) <> saved ->> key
                       then set_config(key, saved ->> key, false) end
@@ -57,10 +63,12 @@ pub(super) fn save_settings(names: &[&str]) -> String {
 }
 
 /// Returns the statements that reset a direct session. `request_settings` are the `set` statements that all
-/// requests need, each with its semicolon. Dropping a temporary table need not wait for a standby.
+/// requests need, each with its semicolon. The last statement returns a row if the session must be closed.
 pub(super) fn after_direct_commit(request_settings: &str) -> String {
     format!(
         "reset session authorization; reset role; reset all; {request_settings} {DIRECT_SESSION_SETTINGS};
-         set local synchronous_commit = off; close all; discard temp"
+         close all;
+         select from pg_depend
+          where refclassid = 'pg_namespace'::regclass and refobjid = pg_my_temp_schema() limit 1"
     )
 }

@@ -22,14 +22,15 @@ with recursive spelling (parts, place) as (
 ), reached (source) as (
     -- The bodies of the function, and of the user's functions that these may call. Printing a parsed body
     -- locks its tables, so only those are printed that call `set_config`, whose OID is 2078.
-    select prosrc || ' ' || proname || '(' collate "C" from candidate
+    select prosrc || ' "' || proname || '"(' collate "C" from candidate
      union
     select unnest(array(
                select case when p.prosqlbody::text ~ ':funcid 2078 ' then pg_get_function_sqlbody(p.oid)
                            else p.prosrc end
                  from pg_proc p
-                where p.proname = any (array(select unnest(array[called[1], lower(called[1])])::name
-                                               from regexp_matches(source, '(\w+)"?\s*\(', 'g') called))
+                where p.proname = any (array(
+                          select unnest(array[called[1], lower(called[2])])::name
+                            from regexp_matches(source, '(?:"([^"]+)"|((?:\w|[^[:ascii:]])+))\s*\(', 'g') called))
                   and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace)))
       from reached
 ), known_setting as (
@@ -41,8 +42,9 @@ with recursive spelling (parts, place) as (
      union all
     -- Postgres does not list custom settings, such as app.tenant.
     (select lower(custom[1]) collate "default"
-       from regexp_matches((select string_agg(source, ' ') from reached),
-                           '(?:\mset\s+(?:session\s+)?|set_config\s*\(\s*''+)"?(\w+(?:\.\w+)+)', 'gi') custom
+       from regexp_matches((select replace(string_agg(source, ' '), '"', '') from reached),
+                           '(?:\mset\s+(?:session\s+)?|set_config\s*\(\s*(?:e?''+|\$\w*\$))'
+                           '((?:\w|[^[:ascii:]])+(?:\.(?:\w|[^[:ascii:]])+)+)', 'gi') custom
      except select name from known_setting)
 ), root_type (oid) as (
     select type from argument
