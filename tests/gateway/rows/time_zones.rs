@@ -9,7 +9,7 @@ use crate::support::{Postgres, Session, gateway::Program};
 
 const SCHEMA: &str = "
     create domain today as date default current_date;
-    create table stamped (id int primary key, at timestamp default now());
+    create table stamped (id int primary key, at timestamp default current_timestamp);
     create table dated (id int primary key, day today);
     create table timed (id int primary key, at time default localtime);
     create table audited (id int primary key);
@@ -19,7 +19,9 @@ const SCHEMA: &str = "
 
     create table absolute (id int primary key, parent int references absolute, due date,
                            at timestamptz default now(), until date default 'infinity',
-                           in_utc timestamp default (now() at time zone 'utc'));
+                           in_utc timestamp default (now() at time zone 'utc'),
+                           rounded timestamp(3) default (current_timestamp at time zone 'utc'),
+                           tomorrow date default (clock_timestamp() at time zone 'utc' + interval '1 day'));
     select fencegate.protect('absolute', fence => 'a');
     create table keyless (id int, at timestamp default now());";
 
