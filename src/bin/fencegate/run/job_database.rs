@@ -47,6 +47,7 @@ pub struct JobDatabase {
     leases: OuterLeases,
     ttl: Duration,
     is_behind_gateway: bool,
+    store_pool: Option<PrimaryPool>,
     /// A pool whose role may call fencegate's functions.
     pool: Option<PrimaryPool>,
     /// The job's role, if it may differ from that of the pool.
@@ -77,16 +78,18 @@ impl JobDatabase {
         leases: &OuterLeases,
         ttl: Duration,
     ) -> Self {
+        let store_pool = match backend {
+            Backend::Gateway(_) => None,
+            Backend::Servers { locks, .. } => locks.fences().postgres_pool().cloned(),
+        };
         Self {
             fence: fence.clone(),
             token: token.clone(),
             leases: leases.clone(),
             ttl,
             is_behind_gateway: matches!(backend, Backend::Gateway(_)),
-            pool: match backend {
-                Backend::Gateway(_) => None,
-                Backend::Servers { locks, .. } => locks.fences().postgres_pool().cloned(),
-            },
+            pool: store_pool.clone(),
+            store_pool,
             role: None,
             tables: OptionalTables::Absent,
         }
@@ -103,10 +106,7 @@ impl JobDatabase {
             Some(url) => match JobLogin::open(&url).await {
                 Ok(login) => {
                     let checked = self.check_as(&login).await;
-                    // The job may need this connection.
-                    if let Ok(connection) = postgres::acquire(&login.pool).await {
-                        let _ = connection.close().await;
-                    }
+                    disconnect(&login.pool).await;
                     checked?;
                 }
                 Err(error) if self.is_behind_gateway => {
@@ -191,13 +191,17 @@ impl JobDatabase {
 
     /// Returns whether a session with the job's token is known to be open.
     pub async fn has_sessions(&self) -> bool {
-        let Some(pool) = &self.pool else {
+        let Some(pool) = self.store_pool.as_ref().or(self.pool.as_ref()) else {
             return false;
         };
         let query = || sqlx::query("select where fencegate.has_sessions($1)").bind(self.token.expose());
-        postgres::rows(pool, query)
-            .await
-            .is_ok_and(|rows| !rows.is_empty())
+        let Ok(rows) = postgres::rows(pool, query).await else {
+            return false;
+        };
+        if self.store_pool.is_none() {
+            disconnect(pool).await;
+        }
+        !rows.is_empty()
     }
 
     async fn watch(&self, pool: &PrimaryPool) -> anyhow::Result<WatchedJob> {
@@ -245,6 +249,13 @@ impl JobLogin {
             has_optional_tables: row.try_get("has_optional_tables")?,
             pool,
         })
+    }
+}
+
+/// Closes the connection of a [`JobLogin`], because the job's role may have only one.
+async fn disconnect(pool: &PrimaryPool) {
+    if let Ok(connection) = postgres::acquire(pool).await {
+        let _ = connection.close().await;
     }
 }
 

@@ -32,6 +32,23 @@ async fn step_writes_before_the_time_is_done() {
 }
 
 #[tokio::test]
+async fn step_has_the_only_connection_of_its_role() {
+    let step = "sleep 2; psql -X $DATABASE_URL -c 'insert into bill default values'";
+    let (backend, mut session, terminal) = open(step).await;
+    session
+        .must(
+            "create role cron login connection limit 1; grant insert on bill to cron;
+             grant usage on schema fencegate to cron",
+        )
+        .await;
+    let (store, url) = (&backend.url, backend.url.replace("postgres@", "cron@"));
+    terminal.run(&format!(
+        "DATABASE_URL='{url}' {RUN} --store '{store}' --grace 1h -- sh job"
+    ));
+    assert_eq!(session.text(STATE).await, "done 1");
+}
+
+#[tokio::test]
 async fn step_with_an_open_session_may_outlast_the_grace_period() {
     let (_backend, mut session, terminal) = open("").await;
     let psql = r"psql -X $DATABASE_URL -c '\! touch connected; until [ -e go ]; do sleep 0.1; done' \
