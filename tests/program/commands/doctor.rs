@@ -579,6 +579,14 @@ async fn broken_protections_are_found() {
     let outdated = "public.entry has a new partition";
     check(&terminal, "", HEALTHY_STATUS, [("note", outdated)]);
     terminal.run("fencegate protect entry --column ledger");
+    session
+        .must(
+            "create table entry_2 (like entry); select fencegate.protect('entry_2', mode => 'optional');
+             alter table entry attach partition entry_2 for values from ('2027-02-01') to ('2027-03-01')",
+        )
+        .await;
+    assert!(terminal.run("fencegate doctor").contains(outdated));
+    terminal.run("fencegate protect entry --column ledger");
     assert!(!terminal.run("fencegate doctor").contains("public.entry"));
     session.must("alter table entry rename ledger to book").await;
     let lost = "the column \"ledger\" of public.entry, which named the fence of each row, is gone";
