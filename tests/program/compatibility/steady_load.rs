@@ -144,10 +144,11 @@ const MANY_ROWS: &str = "
     analyze";
 
 /// The tables and indexes of which this transaction has read many rows. Rewriting a table and building an
-/// index count, too.
+/// index count, too. An event trigger reads the only row of `protected_schema` for each statement.
 const SCANNED: &str = "
     select string_agg(c.relname, ' ') from pg_class c
      where c.relnamespace in ('fencegate'::regnamespace, 'public'::regnamespace)
+       and c.relname <> 'protected_schema'
        and pg_stat_get_xact_tuples_returned(c.oid) + pg_stat_get_xact_tuples_fetched(c.oid) > 1000";
 
 /// An upgrade holds its locks until it commits.
