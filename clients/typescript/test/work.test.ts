@@ -3,11 +3,12 @@ import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { after, beforeEach, test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
+import { drizzle } from 'drizzle-orm/node-postgres'
 import { Client, LeaseLost, type Lease } from 'fencegate'
 import knex from 'knex'
 import pg from 'pg'
 import { of } from 'rxjs'
-import { fence, isPaid, one, other, steal, url, warningsOf } from './setup.js'
+import { fence, isPaid, one, other, startProgram, steal, url, warningsOf } from './setup.js'
 
 const pool = new pg.Pool({ connectionString: url })
 const locks = new Client(pool)
@@ -76,14 +77,40 @@ test('a job with a rejected promise in its array fails after the others, and sta
   assert.equal((await CALLS.onceFor(name, () => undefined)).ran, true)
 })
 
-test("the queries in a job's array run once, although its caller awaits them", async () => {
-  const db = knex({ client: 'pg', connectionPool: pool })
-  const toggle = db('invoice')
-    .where({ id: 1 })
-    .update({ paid: db.raw('not paid') })
-  const { value } = await locks.onceFor(fence(), '2026-01-01', () => [toggle])
+for (const call of ['once', 'onceFor'] as const) {
+  test(`${call} does not repeat the queries that its work has awaited and returned`, async () => {
+    const db = knex({ client: 'pg', connectionPool: pool })
+    const toggles = [
+      db.raw('update invoice set paid = not paid where id = 1'),
+      drizzle(pool).execute('update invoice set paid = not paid where id = 2'),
+    ]
+    const { value } = await CALLS[call](fence(), () => Promise.all(toggles).then(() => toggles))
+    assert.deepEqual([await isPaid(1), await isPaid(2)], [true, true])
+    assert.equal(value, toggles)
+  })
+}
+
+test('a job waits for the promises in its array, and only warns of lazy queries', async (t) => {
+  const source = `
+    import vm from 'node:vm'
+    import postgres from 'postgres'
+    const query = postgres(process.env.DATABASE_URL)\`select 1\`
+    const start = () => console.log('started')
+    const ofOtherRealm = vm.runInNewContext('async (wait) => { await wait() }')
+    await locks.onceFor('${fence()}', '2026-01-01', () => [
+      ofOtherRealm(() => sleep(100).then(() => pool.query('update invoice set paid = true where id = 1'))),
+      query,
+      { then: (resolve) => resolve(start()) },
+      Object.assign(Promise.resolve(), { then: (resolve) => resolve(start()) }),
+    ])
+    if (query.executed) start()
+    await sleep(0)
+    process.exit()`
+  const program = startProgram(t, source)
+  assert.equal(await program.exit, 0, program.output)
+  assert.doesNotMatch(program.output, /started/)
+  assert.match(program.output, /has returned an array of promises or queries/)
   assert.equal(await isPaid(1), true)
-  assert.deepEqual([await Promise.all(value ?? []), await isPaid(1)], [[1], true])
 })
 
 test('adopt, wrap and route check their function, too', async () => {

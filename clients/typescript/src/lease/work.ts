@@ -9,7 +9,7 @@
  */
 import { Readable } from 'node:stream'
 import { types } from 'node:util'
-import { isThenable, start, withAddedLeases } from './context.ts'
+import { isThenable, withAddedLeases } from './context.ts'
 import { warnOnce } from './errors.ts'
 import type { Lease } from './lease.ts'
 
@@ -50,15 +50,23 @@ export function warnOfReturnedWork(result: unknown): void {
 
 /**
  * If the result is an array with promises, as from `items.map(async ...)`, waits until all of them have
- * settled, and throws the first error among them. Returns the result, with promises in place of queries.
+ * settled, and throws the first error among them. Other thenables only get the warning: a query builder of
+ * Knex or Drizzle runs its query at each call of `then`, and the work may already have awaited it.
  */
 export async function awaitElements<T>(result: T): Promise<T> {
-  if (!Array.isArray(result) || !result.some(isThenable)) return result
-  // A query builder would run again if the caller awaited it.
-  const started = result.map(start)
-  await Promise.allSettled(started)
-  await Promise.all(started)
-  return started as T
+  if (!Array.isArray(result)) return result
+  const promises = result.filter(isPlainPromise)
+  await Promise.allSettled(promises)
+  await Promise.all(promises)
+  warnOfReturnedWork(result.filter((element) => isThenable(element) && !isPlainPromise(element)))
+  return result
+}
+
+/** False for a subclass, which may be lazy, as a query of postgres.js is. */
+function isPlainPromise(value: unknown): value is Promise<unknown> {
+  if (!types.isPromise(value) || Object.hasOwn(value, 'then')) return false
+  // Not a comparison with `Promise.prototype`: under Jest, Node.js's own promises come from another realm.
+  return Object.getPrototypeOf(Object.getPrototypeOf(Object.getPrototypeOf(value))) === null
 }
 
 /** Returns the result of `work`. If that is a generator, its steps run under `leases` from now on. */
