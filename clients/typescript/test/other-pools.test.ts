@@ -5,7 +5,7 @@ import { test, type TestContext } from 'node:test'
 import { Client, LeaseLost, unguarded, type ClientOptions } from 'fencegate'
 import pg from 'pg'
 import { QueryTypes, Sequelize, type Transaction } from 'sequelize'
-import { fence, isPaid, other, steal, url, variable } from './setup.js'
+import { fence, isHeld, isPaid, other, outcomes, steal, until, url, variable, warningsOf } from './setup.js'
 
 test('Sequelize reads from a database without the schema, and writes nothing stale', (t) =>
   useReplica(t, false))
@@ -112,4 +112,107 @@ test('a lease does not guard the pool of another database', async (t) => {
   })
   await assert.rejects(billing, LeaseLost)
   assert.equal((await reports.pool.query('table report')).rowCount, 1)
+})
+
+const PAY = 'update invoice set paid = true where id = 1'
+/** It looks like a read. */
+const PAY_IN_QUERY = 'select pay_invoice()'
+
+/** Returns a client, and an open transaction on the pool of a second one. */
+async function surround(t: TestContext, connectionString = url, begin = 'begin') {
+  await other.query(`update invoice set paid = false;
+    create or replace function pay_invoice() returns void language sql as '${PAY}'`)
+  t.after(() => client.release(true))
+  const client = await connect(t, connectionString).pool.connect()
+  await client.query(begin)
+  return { ...connect(t), client, name: fence() }
+}
+
+for (const [way, address] of [
+  ['directly', url],
+  ['through a pooler', variable('PGBOUNCER_URL')],
+]) {
+  test(`a second client's transaction that reads around locks delays none, ${way}`, async (t) => {
+    for (const begin of ['begin', 'begin isolation level repeatable read; select 1']) {
+      const { locks, client, name } = await surround(t, address, begin)
+      const read = () => client.query('select 1')
+      for (let round = 0; round < 2; round++) await locks.lock(name, { wait: 0 }, read)
+      assert.equal((await locks.onceFor(name, '2026-01-01', read)).ran, true)
+      assert.equal(await isHeld(name), false)
+      assert.equal((await client.query('commit')).command, 'COMMIT')
+    }
+  })
+}
+
+for (const write of [PAY, PAY_IN_QUERY]) {
+  test(`a second client's transaction around a lock keeps it until the commit: ${write}`, async (t) => {
+    const { locks, client, name } = await surround(t)
+    await locks.lock(name, { ttl: 600_000 }, () => client.query(write))
+    assert.equal(await isHeld(name), true)
+    await client.query('commit')
+    await until(async () => !(await isHeld(name)))
+    assert.equal(await isPaid(1), true)
+  })
+
+  test(`a second client's transaction around a lock writes nothing after a takeover: ${write}`, async (t) => {
+    const { locks, client, name } = await surround(t)
+    const billing = locks.lock(name, async () => {
+      await client.query('select 1')
+      await steal(name)
+      await assert.rejects(client.query(write), LeaseLost)
+    })
+    await assert.rejects(billing, LeaseLost)
+    assert.equal((await client.query('commit')).command, 'ROLLBACK')
+    assert.equal(await isPaid(1), false)
+  })
+
+  test(`a second client's transaction cannot commit after the next holder began: ${write}`, async (t) => {
+    const warnings = warningsOf(t)
+    const { locks, client, name } = await surround(t)
+    await locks.lock(name, { ttl: 2000 }, () => client.query(write))
+    await locks.lock(name, { wait: 60_000 }, () => undefined)
+    await assert.rejects(client.query('commit'))
+    assert.equal(await isPaid(1), false)
+    assert.match(warnings.join(), /stays held until a transaction on the pool of another client has ended/)
+  })
+
+  test(`a job fails if a second client's transaction around it has written: ${write}`, async (t) => {
+    const { locks, client, name } = await surround(t)
+    const job = locks.onceFor(name, '2026-01-01', () => client.query(write))
+    await assert.rejects(job, /TypeError: .* began before the lock, on the pool of another client.*unguarded/)
+    assert.deepEqual([await isPaid(1), await outcomes(name)], [false, ['failed']])
+  })
+}
+
+test("a second client's transaction writes no foreign table after a takeover", async (t) => {
+  const { hostname, port, username, pathname } = new URL(url)
+  await other.query(`create extension if not exists postgres_fdw;
+    create server loopback foreign data wrapper postgres_fdw
+      options (host '${hostname}', port '${port}', dbname '${pathname.slice(1)}');
+    create user mapping for current_user server loopback options (user '${username}');
+    create foreign table remote_invoice (id int, paid boolean) server loopback options (table_name 'invoice')`)
+  const { locks, client, name } = await surround(t)
+  t.after(() => other.query('drop server loopback cascade'))
+  const write = 'with paid as (update remote_invoice set paid = true where id = 1) select'
+  await assert.rejects(
+    locks.lock(name, () => steal(name).then(() => client.query(write))),
+    LeaseLost,
+  )
+  await client.query('commit')
+  assert.equal(await isPaid(1), false)
+})
+
+test("a second client's transaction around a lock outlasts an error of the work", async (t) => {
+  const { locks, client, name } = await surround(t)
+  const work = () => client.query(PAY).then(() => Promise.reject(new Error('declined')))
+  await assert.rejects(locks.lock(name, work), /declined/)
+  await client.query('rollback')
+  await until(async () => !(await isHeld(name)))
+  assert.deepEqual(await outcomes(name), ['failed'])
+})
+
+test("a second client's transaction that begins inside a lock must commit there", async (t) => {
+  const { locks, client, name } = await surround(t, url, 'select 1')
+  const forgetful = locks.lock(name, () => client.query('begin').then(() => client.query(PAY)))
+  await assert.rejects(forgetful, /a transaction was still open/)
 })

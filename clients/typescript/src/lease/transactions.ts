@@ -27,6 +27,8 @@ export class OpenTransactions {
   readonly #open = new Set<OpenTransaction>()
   /** Those that had written when their connection broke. No statement has told the program of that. */
   readonly #abandoned = new Set<OpenTransaction>()
+  /** Those that began outside the lease, on the pool of another client. */
+  readonly #surrounding = new Set<OpenTransaction>()
   readonly #onEnd: (() => void)[] = []
   #countsAborted = false
 
@@ -36,6 +38,16 @@ export class OpenTransactions {
 
   get isAnyEntered(): boolean {
     return [...this.#open].some((transaction) => transaction.isEntered())
+  }
+
+  get isAnySurrounding(): boolean {
+    return this.#surrounding.size > 0
+  }
+
+  /** Whether all of them surround the lease, and can still commit under it. */
+  get areAllSurrounding(): boolean {
+    const canCommit = (each: OpenTransaction) => this.#surrounding.has(each) && each.isEntered()
+    return this.#open.size > 0 && this.#abandoned.size === 0 && [...this.#open].every(canCommit)
   }
 
   get hasUncommittedWrite(): boolean {
@@ -60,8 +72,9 @@ export class OpenTransactions {
     this.#countsAborted = true
   }
 
-  add(transaction: OpenTransaction): void {
+  add(transaction: OpenTransaction, isSurrounding: boolean): void {
     this.#open.add(transaction)
+    if (isSurrounding) this.#surrounding.add(transaction)
   }
 
   abandon(transaction: OpenTransaction): void {
@@ -71,6 +84,7 @@ export class OpenTransactions {
 
   delete(transaction: OpenTransaction): void {
     this.#abandoned.delete(transaction)
+    this.#surrounding.delete(transaction)
     this.#open.delete(transaction)
     if (this.#open.size === 0) for (const callback of this.#onEnd.splice(0)) callback()
   }
