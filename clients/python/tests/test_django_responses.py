@@ -1,6 +1,7 @@
 """The parts of a Django view under `require_token` that run after it has returned."""
 
 import asyncio
+import pickle
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -12,6 +13,7 @@ from asgiref.sync import sync_to_async
 from conftest import URL
 from django.db import transaction
 from django.http import HttpResponse, StreamingHttpResponse
+from django.template.response import SimpleTemplateResponse
 from django.test import RequestFactory
 from support import Sql, Steal
 from test_django import Invoice, connection, locks
@@ -114,6 +116,22 @@ def test_commit_hook_writes_until_a_takeover(
 
     with pytest.raises(LeaseLost):
         respond(lease, view)
+    assert sql(PAID) == [1]
+
+
+class PayingTemplate:
+    def render(self, context: dict[str, int], _request: object) -> str:
+        return str(pay(context["number"]))
+
+
+def test_template_writes_until_a_takeover(lease: Lease, steal: Steal, sql: Sql) -> None:
+    first, second = (respond(lease, lambda: SimpleTemplateResponse(PayingTemplate())) for _ in range(2))
+    first.context_data, second.context_data = {"number": 1}, {"number": 2}  # As a middleware may do.
+    first.add_post_render_callback(lambda response: pickle.loads(pickle.dumps(response)))  # As a cache does.
+    assert (first.render().content, held()) == (b"1", ())
+    steal(lease.name)
+    with pytest.raises(LeaseLost):
+        second.render()
     assert sql(PAID) == [1]
 
 
