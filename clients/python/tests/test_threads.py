@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from apscheduler.schedulers.background import BackgroundScheduler
 from asgiref.sync import async_to_sync
 from conftest import URL, eventually
-from support import Sql, Steal, pay, python
+from support import DRIVERS, Sql, Steal, make_engine, pay, python, run_blocking
 
 from fencegate import Client, Lease, LeaseLost, OpenTransaction, held, unguarded
 
@@ -234,6 +234,120 @@ def test_open_transaction_of_a_task_delays_the_release(
     task.result()
     eventually(lambda: locks.holder(fence) is None)
     assert (sql(PAID), sql(FAILURES, fence)) == ([1], 0)
+
+
+@pytest.mark.parametrize("query", ["select count(*) from invoice", "select lower('A') where 1 in (1)"])
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_open_read_of_a_task_delays_nothing(
+    driver: str, query: str, executor: ThreadPoolExecutor, fence: str, sql: Sql
+) -> None:
+    locks = Client(engine := make_engine(driver))
+    with engine.connect() as connection:
+        with locks.lock(fence, ttl=600):
+            executor.submit(connection.exec_driver_sql, query).result()
+        with Client(URL).lock(fence, wait=0):
+            pass
+        executor.submit(connection.exec_driver_sql, "update invoice set paid = true where id = 1").result()
+        connection.commit()
+    assert sql(PAID) == [1]
+
+
+@pytest.fixture
+def writing_queries(sql: Sql) -> Iterator[None]:
+    for table in ("invoice", "billed"):
+        body = f"update {table} set paid = true where id = 1 returning id"
+        sql(f"create function pay_{table}() returns int language sql as '{body}'")
+    sql("create view paying as select pay_invoice()")
+    yield
+    sql("drop function pay_invoice, pay_billed cascade")
+    sql("select fencegate.force_release('billed')")
+
+
+@pytest.mark.usefixtures("writing_queries")
+@pytest.mark.parametrize("driver", DRIVERS)
+@pytest.mark.parametrize(
+    "write", ["update invoice set paid = true", "select pay_invoice()", "select * from paying"]
+)
+def test_stale_write_after_a_tasks_read_is_refused(
+    write: str, driver: str, executor: ThreadPoolExecutor, fence: str, steal: Steal, sql: Sql
+) -> None:
+    def task(engine: sa.Engine) -> None:
+        with engine.begin() as connection:
+            assert connection.exec_driver_sql("select count(*) from invoice").scalar()
+            steal(fence)
+            connection.exec_driver_sql(write)
+
+    engine = make_engine(driver)
+    with pytest.raises(LeaseLost), Client(engine).lock(fence):
+        error = executor.submit(run_blocking, engine, task).exception()
+    assert (isinstance(error, LeaseLost), sql(PAID)) == (True, [])
+
+
+@pytest.mark.usefixtures("writing_queries")
+def test_function_that_a_task_selects_can_write_a_protected_table(
+    engine: sa.Engine, executor: ThreadPoolExecutor
+) -> None:
+    with Client(engine).lock("billed"), engine.connect() as connection:
+        assert executor.submit(connection.scalar, sa.text("select public.pay_billed()")).result() == 1
+
+
+def test_threads_transaction_that_has_read_stays_refused_after_a_loss(
+    engine: sa.Engine, fence: str, steal: Steal, sql: Sql
+) -> None:
+    worker = LazyWorker()
+
+    def write() -> None:
+        with contextlib.suppress(LeaseLost, sa.exc.OperationalError):
+            connection.exec_driver_sql("update invoice set paid = true where id = 1")
+            connection.commit()
+        connection.close()
+
+    with pytest.raises(LeaseLost), Client(engine).lock(fence):
+        connection = engine.connect()
+        worker.run(lambda: connection.exec_driver_sql("select 1"))
+        steal(fence)
+    worker.run(write)
+    worker.run(payment(engine, 2))
+    assert sql(PAID) == [2]
+
+
+@pytest.mark.parametrize("method", ["apply_async", "map_async", "starmap_async", "imap", "imap_unordered"])
+def test_task_of_a_thread_pool_stays_refused_after_a_loss(
+    method: str, engine: sa.Engine, fence: str, steal: Steal, sql: Sql
+) -> None:
+    has_ended = threading.Event()
+    with pytest.raises(LeaseLost), Client(engine).lock(fence):
+        pool = ThreadPool(1)
+        getattr(pool, method)(lambda _: has_ended.wait(60) and payment(engine, 1)(), [(1,)])
+        steal(fence)
+    has_ended.set()
+    pool.apply(payment(engine, 2))
+    pool.terminate()
+    assert sql(PAID) == [2]
+
+
+@pytest.mark.parametrize("remedy", ["finally", "wrap"])
+def test_remedy_for_a_join_that_a_loss_would_skip(
+    remedy: str, engine: sa.Engine, fence: str, steal: Steal, sql: Sql
+) -> None:
+    may_write = threading.Event()
+
+    def work() -> None:
+        may_write.wait(60)
+        payment(engine, 1)()
+
+    with pytest.raises(LeaseLost), Client(engine).lock(fence) as lease:
+        (thread := threading.Thread(target=lease.wrap(work) if remedy == "wrap" else work)).start()
+        try:
+            steal(fence)
+            pay(engine, 2)
+        finally:
+            if remedy == "finally":
+                may_write.set()
+                thread.join()
+    may_write.set()
+    thread.join()
+    assert sql(PAID) == []
 
 
 def test_holders_own_open_write_is_an_error_beside_that_of_a_task(

@@ -7,6 +7,7 @@
 
 Work that a block has not waited for may be meant to follow the lock, and an unread future would hide a
 refusal. A thread is not refused after a loss either, because it may be a worker that later serves other code.
+Only the transaction that it has begun under the lease stays refused.
 For a lease without a block, the release ends the loans.
 """
 
@@ -42,6 +43,10 @@ def end_loans(lease: Lease) -> None:
 def refuse_tasks(lease: Lease) -> None:
     """Notes that the lease was lost. Sometimes only the release finds that out."""
     _lost.add(lease)
+
+
+def has_ended_in_loss(lease: Lease) -> bool:
+    return lease in _lost
 
 
 @contextmanager

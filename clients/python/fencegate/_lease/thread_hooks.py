@@ -1,7 +1,7 @@
 """Lends the running code's leases to the threads that it starts, and to the tasks that it gives an executor.
 
-Python passes no context variables to either, so this file wraps `Thread.start` and
-`ThreadPoolExecutor.submit`. loans.py says when a loan ends.
+Python passes no context variables to either, so this file wraps `Thread.start`,
+`ThreadPoolExecutor.submit` and the methods of multiprocessing's `ThreadPool`. loans.py says when a loan ends.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import functools
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 from types import MethodType
 from typing import Any
 
@@ -25,6 +26,8 @@ def let_threads_borrow() -> None:
     if "start" in vars(threading.Timer):
         _wrap(threading.Timer, "start", _lending_to_thread)
     _wrap(ThreadPoolExecutor, "submit", _lending_to_task)
+    for name in ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered"):
+        _wrap(ThreadPool, name, _lending_to_pool_task)
 
 
 def _wrap(owner: type, name: str, decorate: Callable[[Function], Function]) -> None:
@@ -54,6 +57,15 @@ def _lending_to_task(submit: Function) -> Function:
             task = functools.partial(_call_holding, Holdings(loans=loans), task)
         # A worker thread that starts now also serves other code, so it must borrow nothing.
         return _call_holding(Holdings(), submit, executor, task, *arguments, **options)
+
+    return method
+
+
+def _lending_to_pool_task(submit: Function) -> Function:
+    def method(pool: Any, /, func: Function, *arguments: Any, **options: Any) -> Any:
+        if loans := lend(is_task=True):
+            func = functools.partial(_call_holding, Holdings(loans=loans), func)
+        return submit(pool, func, *arguments, **options)
 
     return method
 
