@@ -1,13 +1,7 @@
 """All that `require_token` uses of FastAPI and Starlette beyond their public interfaces.
 
 FastAPI has no hook for the order in which dependencies end. It keeps them on two exit stacks in the request's
-scope, and `token_stack` rearranges those:
-
-    for a plain response                    for a stream, a file or a background task
-    dependencies with scope="function"      dependencies with scope="function"
-    the other dependencies                  the response
-    the response                            the other dependencies
-    the tokens                              the tokens
+scope. `Exits` takes them from there, and _fastapi_ending.py decides when they end.
 
 If a version of FastAPI lacks what this needs, the order stays FastAPI's own, and `require_token` warns of a
 route that depends on it. `make test-fastapi-versions` tests the oldest supported version.
@@ -15,62 +9,99 @@ route that depends on it. `make test-fastapi-versions` tests the oldest supporte
 
 from __future__ import annotations
 
+import functools
 import inspect
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from typing import Any
 
 from fastapi import Request, Response
+from starlette.types import Receive, Scope, Send
 
 from ._lease.returned import is_generator
+
+# The `__aexit__` of a dependency with `yield`.
+Exit = Callable[..., Awaitable[bool | None]]
 
 # The keys of the stacks in the request's scope. FastAPI unwinds one before the response, and one after it.
 _EARLY_STACK = "fastapi_function_astack"
 _LATE_STACK = "fastapi_inner_astack"
 # The module that unwinds them.
 _ROUTING = "fastapi.routing"
-# Our attribute of the late stack.
-_TOKENS = "fencegate_tokens"
+# Our key in the request's scope.
+_SENDER = "fencegate.sender"
 
 
-def token_stack(request: Request, needs_no_dependency: Callable[[Response], bool]) -> AsyncExitStack | None:
-    """Returns a stack that outlasts all of the request's dependencies, or None if FastAPI allows none.
+class Exits:
+    """The stack of the dependencies that FastAPI ends after the response."""
 
-    The dependencies then end before the response is sent, if `needs_no_dependency` is true of it.
-    """
-    early, late = request.scope.get(_EARLY_STACK), request.scope.get(_LATE_STACK)
-    if not (isinstance(early, AsyncExitStack) and isinstance(late, AsyncExitStack)):
+    def __init__(self, early: AsyncExitStack, late: AsyncExitStack) -> None:
+        self._early, self.stack = early, late
+
+    @classmethod
+    def of(cls, request: Request) -> Exits | None:
+        early, late = request.scope.get(_EARLY_STACK), request.scope.get(_LATE_STACK)
+        if isinstance(early, AsyncExitStack) and isinstance(late, AsyncExitStack):
+            return cls(early, late) if hasattr(late, "_exit_callbacks") else None
         return None
-    is_first = _TOKENS not in vars(late)  # A route can require several tokens.
-    tokens: AsyncExitStack = vars(late).setdefault(_TOKENS, AsyncExitStack())
 
-    async def end_dependencies(*error: Any) -> bool:
-        response = _pending_response()
-        if response is None or not needs_no_dependency(response):
-            return False
-        dependencies = late.pop_all()
-        late.push_async_exit(tokens.pop_all())
-        return bool(await dependencies.__aexit__(*error))
+    def call_before_response(self, last_exit: Exit) -> None:
+        """It runs after the dependencies with scope="function", also if the route has failed."""
+        others = self._early.pop_all()
+        self._early.push_async_exit(last_exit)
+        self._early.push_async_exit(others)
 
-    if is_first:
-        _push_to_bottom(late, tokens)
-        _push_to_bottom(early, end_dependencies)
-    return tokens
+    def in_order_of_start(self) -> list[Exit]:
+        callbacks = vars(self.stack)["_exit_callbacks"]
+        return [_as_async(callback) if is_sync else callback for is_sync, callback in callbacks]
 
 
-def _push_to_bottom(stack: AsyncExitStack, last_exit: Any) -> None:
-    others = stack.pop_all()
-    stack.push_async_exit(last_exit)
-    stack.push_async_exit(others)
+def _as_async(callback: Callable[..., bool | None]) -> Exit:
+    async def call(*error: Any) -> bool | None:
+        return callback(*error)
+
+    return call
 
 
-def _pending_response() -> Response | None:
+def local_values(dependency: Exit) -> Iterator[object]:
+    """Yields the local variables of a dependency that is paused at its `yield`."""
+    return _values_in(getattr(dependency, "__self__", None))
+
+
+def _values_in(manager: object) -> Iterator[object]:
+    """FastAPI wraps the context manager of a synchronous dependency in another one."""
+    generator = getattr(manager, "gen", None)
+    frame = getattr(generator, "ag_frame", None) or getattr(generator, "gi_frame", None)
+    for value in list(frame.f_locals.values()) if frame else ():
+        yield value
+        if type(value).__module__ == "contextlib":
+            yield from _values_in(value)
+
+
+def pending_response() -> Response | None:
     """FastAPI keeps the response only in a local variable of the function that unwinds the stacks."""
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_globals.get("__name__") == _ROUTING:
             return frame.f_locals.get("response")
     return None
+
+
+def intercept_messages(scope: Scope, response: Response, sender: Callable[[Send], Send]) -> None:
+    """Makes the response use `sender(send)`. The scope keeps that, because requests can share a response."""
+    scope[_SENDER] = sender
+    if not hasattr(response, "_fencegate_intercepts"):
+        kind: type = type(response)
+        response.__class__ = _intercepting(kind)
+
+
+@functools.cache
+def _intercepting(kind: Any) -> Any:
+    async def call(response: Response, scope: Scope, receive: Receive, send: Send) -> None:
+        sender = scope.pop(_SENDER, None)
+        await kind.__call__(response, scope, receive, sender(send) if sender else send)
+
+    return type(kind.__name__, (kind,), {"__call__": call, "__slots__": (), "_fencegate_intercepts": True})
 
 
 def add_exception_handler(request: Request, kind: type[Exception], handler: Callable[..., Any]) -> None:

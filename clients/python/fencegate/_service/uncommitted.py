@@ -56,6 +56,14 @@ def has_uncommitted_write(lease: Lease, database: Database | None, ttl: float) -
     return False
 
 
+def has_open_write(lease: Lease) -> bool:
+    """Whether a transaction has written by now. Only Postgres knows of a write inside a function."""
+    if lease._open_transactions().has_any_written():
+        return True
+    database = lease._store()
+    return isinstance(database, Database) and _usage(lease, database) is Usage.WRITTEN
+
+
 def persists(condition: Callable[[], bool], timeout: float = COMMIT_TIMEOUT) -> bool:
     """Whether the condition outlasts the time that another thread gets for its commit."""
     end = clock() + timeout
