@@ -20,7 +20,6 @@ const NAME_PREFIX: &str = "fencegate:";
 
 /// Whether the command's database has tables in optional mode.
 #[derive(Clone, Copy, PartialEq)]
-#[cfg_attr(not(feature = "postgres"), expect(dead_code))]
 pub enum OptionalTables {
     Absent,
     /// `run` has no connection to the database, for example because it knows only a gateway.
