@@ -110,7 +110,7 @@ example-two-services: program clients examples/two_services/node_modules/.ready 
 
 dist: ## Build packages for this kind of machine: .deb, Python wheel, npm
 	@tools/install-dependencies dist
-	cargo build --profile dist --locked --features mimalloc,otel,zookeeper-tls
+	cargo build --profile dist --locked --features otel,zookeeper-tls
 	@tools/dist target/dist/fencegate
 
 test-dist: ## Install and try each package that `make dist` has built
@@ -168,7 +168,7 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 
 bench: ## Measure the speed of leases and fenced writes beside peers, in 45 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
-	@cargo bench --profile dist --features mimalloc --bench speed
+	@cargo bench --profile dist --bench speed
 	@echo
 	@$(MAKE) --no-print-directory bench-clients
 	@echo
@@ -178,12 +178,12 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 45 minu
 bench-fleet: ## Measure a fleet of workers behind nginx, and overload it, in 13 minutes (FLEET="--holders 10000")
 	@tools/install-dependencies build gateways go
 	@# With an example, this is the program that `make bench` has compiled already.
-	@cargo build --quiet --profile dist --features mimalloc --bin fencegate --example turns
+	@cargo build --quiet --profile dist --bin fencegate --example turns
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate PYTHONPATH=tests python3 benches/fleet/main.py $(FLEET)
 
 bench-clients: clients ## Measure only the clients' rows, in six minutes
 	@tools/install-dependencies build clients valgrind go
-	@cargo build --quiet --profile dist --features mimalloc --bin fencegate --example turns --example round_trips
+	@cargo build --quiet --profile dist --bin fencegate --example turns --example round_trips
 	@tools/test-java build
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate $(PYTHON) benches/clients/main.py
 

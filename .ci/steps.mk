@@ -14,11 +14,10 @@ test-others-heavy:
 test-long-light:
 	@TEST_FILTERSET='default() & $(LONG)' $(NEXTEST) others
 
-# The gateway's memory depends on the feature mimalloc.
 test-long-heavy:
-	@TEST_FILTERSET='not default() & ($(LONG) | test(overload::memory::))' $(NEXTEST) others
+	@TEST_FILTERSET='not default() & $(LONG)' $(NEXTEST) others
 
-# The program runs with mimalloc here, and these modules have tests that need otel or zookeeper-tls.
+# These modules have tests that need otel or zookeeper-tls.
 test-optional-features: export TEST_FEATURES := --all-features
 test-optional-features:
 	@$(NEXTEST) core

@@ -14,8 +14,6 @@ pub fn start(verb: &Verb) -> Runtime {
     let mut builder = Builder::new_multi_thread();
     builder.enable_all().on_thread_start(run::interruptions::block);
     let remedy = if matches!(verb, Verb::Serve(_)) {
-        #[cfg(all(target_env = "gnu", not(feature = "mimalloc")))]
-        crate::glibc_heap::limit();
         "check `ulimit -u`, or set TOKIO_WORKER_THREADS to a small number"
     } else {
         builder.worker_threads(command_threads());

@@ -1,6 +1,6 @@
 //! Memory of a gateway with the default limits: less than the files in `deploy/` allow.
 //!
-//! `cargo nextest run --all-features --ignore-default-filter --no-capture --test gateway memory` prints the
+//! `cargo nextest run --ignore-default-filter --no-capture --test gateway memory` prints the
 //! peaks: see docs/gateway.md.
 
 use axum::http::Request;
@@ -261,26 +261,6 @@ async fn records_of_medium_size_stay_within_the_budget() {
     };
     join_all((0..CLIENTS).map(write)).await;
     gateway.assert_bodies_and_connections_fit(CLIENTS, "400 clients that each write 12 records of 60 KB");
-}
-
-#[cfg(all(target_env = "gnu", not(feature = "mimalloc")))]
-#[tokio::test]
-async fn user_chooses_the_number_of_glibc_heaps() {
-    // Each heap reserves 64 MiB of addresses.
-    let reserved = async |settings: &[_]| LoadedGateway::new(settings).await.memory("VmSize") / BYTES_PER_MIB;
-    let usual = reserved(&[MANY_THREADS]).await;
-    for setting in [
-        ("MALLOC_ARENA_MAX", "8"),
-        (
-            "GLIBC_TUNABLES",
-            "glibc.malloc.tcache_count=7:glibc.malloc.arena_max=8",
-        ),
-    ] {
-        let chosen = reserved(&[MANY_THREADS, setting]).await;
-        assert!(chosen > usual + 4 * 64, "{setting:?}: {chosen} and {usual} MiB");
-    }
-    let empty = reserved(&[MANY_THREADS, ("MALLOC_ARENA_MAX", "")]).await;
-    assert!(empty < usual + 2 * 64, "{empty} and {usual} MiB");
 }
 
 #[tokio::test]
