@@ -1,7 +1,7 @@
 //! Removes or names the characters that editors, spreadsheets and `.env` files leave around a value.
 
 /// Excel and PowerShell write this character at the start of a file.
-pub(super) const BYTE_ORDER_MARK: char = '\u{feff}';
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Returns a value without white space, line ends and a byte order mark around it.
 pub fn trim(text: &str) -> &str {

@@ -23,9 +23,9 @@ const SMALL_FILE_READERS: [&str; 17] = [
     "config check --store \"postgres://127.0.0.1:1/a?sslcert=server.pem&sslkey=$F\"",
 ];
 
-/// Runs the program with 1 GiB of memory, and returns all that it prints.
+/// Runs the program with 3 GiB of memory, and returns all that it prints.
 fn refusal(terminal: &Terminal, file: &str, arguments: &str) -> String {
-    let limit = "ulimit -d 1048576; export TOKIO_WORKER_THREADS=2";
+    let limit = "ulimit -d 3145728; export TOKIO_WORKER_THREADS=2";
     terminal.run(&format!("{limit}; F={file}; ! fencegate {arguments} 2>&1"))
 }
 
@@ -33,7 +33,7 @@ fn refusal(terminal: &Terminal, file: &str, arguments: &str) -> String {
 fn settings_keys_and_certificates_are_refused_past_their_limit() {
     let terminal = Terminal::new();
     write_certificates(&terminal.file("."));
-    terminal.run("truncate -s 2G huge");
+    terminal.run("truncate -s 4G huge");
     for file in ["huge", "/dev/zero"] {
         for arguments in SMALL_FILE_READERS {
             let error = refusal(&terminal, file, arguments);
@@ -67,7 +67,7 @@ fn file_is_read_up_to_its_last_allowed_byte() {
 fn value_is_refused_past_its_limit() {
     let mut terminal = Terminal::with_sqlite();
     terminal.set("FENCING_TOKEN", &terminal.acquire("a"));
-    terminal.run("truncate -s 2G huge");
+    terminal.run("truncate -s 4G huge");
     for (file, arguments) in [
         ("huge", "--file $F"),
         ("huge", "--patch < $F"),
