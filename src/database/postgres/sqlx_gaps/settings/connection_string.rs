@@ -27,8 +27,6 @@ const SSL_MODES: [&str; 6] = [
 #[derive(Default)]
 pub(super) struct UrlParameters {
     values: BTreeMap<String, String>,
-    /// Warnings about parameters that mean something else to the driver that they were written for.
-    pub(super) warnings: Vec<String>,
 }
 
 impl UrlParameters {
@@ -147,20 +145,13 @@ impl UrlParameters {
     /// Reads SQLAlchemy's `host=a:5432&host=b:5432`. To libpq, only the last `host` counts, and that meaning
     /// stays unless the last one has a port.
     fn read_repeated_hosts(&mut self, hosts: &[String]) {
-        let Some(last) = hosts.last() else { return };
-        if split_host_parameter(last).is_some() {
+        if hosts.last().is_some_and(|last| split_host_parameter(last).is_some()) {
             let servers = hosts
                 .iter()
                 .map(|host| split_host_parameter(host).unwrap_or((host, "")));
             let (hosts, ports): (Vec<_>, Vec<_>) = servers.unzip();
             self.set("host", &hosts.join(","));
             self.set("port", &ports.join(","));
-        } else if hosts.iter().any(|host| host != last) {
-            self.warnings.push(
-                "the connection parameter host is repeated, and only the last one is used, unlike in \
-                 SQLAlchemy: to name several servers, write host=a:5432&host=b:5432"
-                    .into(),
-            );
         }
     }
 

@@ -82,7 +82,7 @@ pub(crate) struct ConnectionSettings {
     pub(crate) connect_timeout: Duration,
     /// The pooler that the string announces.
     pub(crate) pooler: Pooler,
-    /// Warnings about unknown and ambiguous parameters, ignored files, and weaker checks than psql's.
+    /// Warnings about unknown parameters, ignored files, and weaker checks than psql's.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -98,7 +98,6 @@ impl ConnectionSettings {
         check_session_attributes(parameters)?;
         let mut settings = Self {
             connect_timeout: take_connect_timeout(parameters)?,
-            warnings: std::mem::take(&mut parameters.warnings),
             ..Self::default()
         };
         if parameters.take("pgbouncer").is_some_and(|value| value != "false") {

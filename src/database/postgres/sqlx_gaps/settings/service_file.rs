@@ -17,23 +17,16 @@ pub(super) fn complete(parameters: &mut UrlParameters) -> Result<(), String> {
         return Ok(());
     };
     let named = variable("PGSERVICEFILE").map(PathBuf::from);
-    let missing = named.as_ref().filter(|file| !file.is_file());
-    let missing = missing.map(|file| {
-        format!(
-            "PGSERVICEFILE names {}, which is not a regular file",
-            file.display()
-        )
-    });
+    if let Some(file) = named.as_ref().filter(|file| !file.is_file()) {
+        let file = file.display();
+        return Err(format!("PGSERVICEFILE names {file}, which is not a regular file"));
+    }
     let of_user = named.or_else(|| file_in_home(".pg_service.conf"));
     let of_system = variable("PGSYSCONFDIR").map(|folder| PathBuf::from(folder).join("pg_service.conf"));
     let files = of_user.into_iter().chain(of_system).filter(|file| file.is_file());
     let heading = format!("[{service}]");
-    let Some(section) = find_section(files, &heading)? else {
-        let remedy = missing.unwrap_or_else(|| "name the file in PGSERVICEFILE".into());
-        return Err(format!("no service file has the section {heading}: {remedy}"));
-    };
-    let warning = missing.map(|missing| format!("{missing}, so {heading} is read from PGSYSCONFDIR"));
-    parameters.warnings.extend(warning);
+    let section = find_section(files, &heading)?
+        .ok_or_else(|| format!("no service file has the section {heading}: name the file in PGSERVICEFILE"))?;
     parameters.fill_from(section);
     Ok(())
 }
