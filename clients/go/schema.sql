@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 83;
+    revision constant int := 84;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -52,11 +52,6 @@ $file$;
         return;
     elsif owner is null then
         create schema fencegate;
-    elsif pg_catalog.to_regclass('fencegate.epoch') is not null and installed is null then
-        raise exception 'the schema fencegate was made by a version from before the first release. Stop its '
-                        'clients, save the table fencegate.record if you need it, move any tables of your '
-                        'own out of the schema, run '
-                        '`drop schema fencegate cascade`, migrate, and protect your tables again';
     elsif not exists (
         select from pg_catalog.pg_roles r
          where r.rolname = current_user
@@ -164,6 +159,8 @@ create or replace function fencegate.schema_objects()
     language sql stable set search_path = pg_catalog, pg_temp set jit = off
 as $$
     with own (name, parameters) as (values
+        -- A migration drops this one.
+        ('use_token', 'token'),
         ('acquire', 'fence,ttl,label,nonce,over,once'),
         ('acquire_as_owner', 'fence,ttl,label,nonce,over,once'),
         ('acquire_free', 'fence,ttl,label,nonce,over,takes_turns'),
@@ -404,7 +401,6 @@ as $$
         ('unprotect', 'target'),
         ('unprotect_schema', 'target'),
         ('unregister_session', 'key'),
-        ('use_token', 'token'),
         ('value_in_utc', 'value,sample'),
         ('wait', 'fence,timeout,ttl,label,token'),
         ('wait_for_attempt', 'nonce'),
@@ -1273,6 +1269,33 @@ $file$)
 -- forced release that leaves the holder alone keeps the generation here before it changes it.
 alter table fencegate.current_token add column if not exists external_secret uuid;
 $file$)
+,(20270105000500, 'drop renamed functions',
+  '5000823f724a56b4dc4f73cb3f2ee963293e8f7fec1450b995ac75c04e9a3dd8f7c2a894564057c72cc20d6ff799fbc7', $file$
+-- Earlier migrations have renamed these functions instead of dropping them. The last release calls none.
+do $$
+declare
+    signatures text := (
+        select string_agg(p.oid::regprocedure::text, ', ') from pg_proc p
+         where p.pronamespace = 'fencegate'::regnamespace
+           and p.proname in ('take_v1', 'take_as_owner_v1', 'acquire_many_v1', 'acquire_many_as_owner_v1',
+                             'release_v1', 'release_as_owner_v1', 'replace_tokens_v1', 'skip_reason_v1',
+                             'acquire_once_for_v1', 'acquire_once_for_v2', 'begin_run_v1', 'begin_run_v2',
+                             'record_rejections_v1', 'force_release_v1', 'protect_v1', 'protect_v2',
+                             'use_token'));
+    dependents text;
+begin
+    if signatures is not null then
+        execute 'drop routine ' || signatures;
+    end if;
+exception when dependent_objects_still_exist then
+    get stacked diagnostics dependents = pg_exception_detail;
+    raise exception 'nothing was changed, because objects of yours use functions that the upgrade replaces: %. '
+                    'Drop these objects, migrate, and create them again, without _v1 or _v2 in any name',
+                    replace(dependents, e'\n', '; ')
+        using errcode = 'dependent_objects_still_exist';
+end;
+$$;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1298,7 +1321,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 83$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 84$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -5564,7 +5587,7 @@ $file$;
 
 -- sql/protections/protect_signatures.sql
 execute $file$
--- The released signatures of protect, which a grant or to_regprocedure may name.
+-- The documented signatures of protect, which a grant or to_regprocedure may name.
 --
 -- Postgres must find one best function for every call. So these two have no defaults, and the function with
 -- defaults differs from them in the type of fence_column.
@@ -5706,8 +5729,7 @@ $file$;
 -- sql/protections/stored_fence.sql
 execute $file$
 -- Returns the value of fencegate.protected_table.fence. A prefix is stored with a slash behind it, which no
--- fence name has. Gateways before 0.1.7 therefore refuse to serve the table. They would otherwise ignore the
--- prefix, and in report mode write its rows under the wrong fence.
+-- fence name has.
 create or replace function fencegate.stored_fence(fence text, fence_column name) returns text
     language sql immutable parallel safe
     return case when fence_column is null then fence else fence || '/' end;
@@ -7746,14 +7768,6 @@ end;
 $$;
 $file$;
 
--- sql/tokens/use_token.sql
-execute $file$
--- Only for the first release's fencegate.enter: a call that has waited for the upgrade keeps its text.
-create or replace function fencegate.use_token(token text) returns text
-    language sql volatile
-    return fencegate.add_token(token);
-$file$;
-
 -- sql/waiters/join_queue.sql
 execute $file$
 -- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
@@ -8218,23 +8232,6 @@ to public;
 
 -- Only `fencegate doctor` calls this directly.
 grant execute on function fencegate.require_lease_privilege to public;
-
--- Functions of an earlier release that a migration has renamed: a user's view or function may call them.
-do $$
-declare
-    kept regprocedure;
-begin
-    for kept in
-        select p.oid from pg_proc p
-         where p.pronamespace = 'fencegate'::regnamespace
-           and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1', 'acquire_once_for_v1',
-                             'begin_run_v1', 'skip_reason_v1', 'acquire_once_for_v2', 'begin_run_v2',
-                             'protect_v1', 'protect_v2')
-    loop
-        execute format('grant execute on function %s to public', kept);
-    end loop;
-end;
-$$;
 $file$;
 
 -- sql/protections/grants.sql

@@ -9,6 +9,8 @@ create or replace function fencegate.schema_objects()
     language sql stable set search_path = pg_catalog, pg_temp set jit = off
 as $$
     with own (name, parameters) as (values
+        -- A migration drops this one.
+        ('use_token', 'token'),
         @objects
     ), present as materialized (
         select replace(i.type, 'statistics object', 'statistics') as kind, i.identity,

@@ -32,11 +32,6 @@ begin
         return;
     elsif owner is null then
         create schema fencegate;
-    elsif pg_catalog.to_regclass('fencegate.epoch') is not null and installed is null then
-        raise exception 'the schema fencegate was made by a version from before the first release. Stop its '
-                        'clients, save the table fencegate.record if you need it, move any tables of your '
-                        'own out of the schema, run '
-                        '`drop schema fencegate cascade`, migrate, and protect your tables again';
     elsif not exists (
         select from pg_catalog.pg_roles r
          where r.rolname = current_user

@@ -1,4 +1,4 @@
--- The released signatures of protect, which a grant or to_regprocedure may name.
+-- The documented signatures of protect, which a grant or to_regprocedure may name.
 --
 -- Postgres must find one best function for every call. So these two have no defaults, and the function with
 -- defaults differs from them in the type of fence_column.

@@ -128,26 +128,6 @@ async fn renewal_does_not_wait_for_a_view() {
     assert!(matches!(renewed, Ok(Ok(_))), "{renewed:?}");
 }
 
-#[tokio::test]
-async fn schema_from_before_the_first_release_is_refused_with_advice() {
-    let server = Postgres::start().await;
-    let mut session = Session::open(&server.url()).await;
-    session
-        .must("create schema fencegate; create table fencegate.epoch (number bigint)")
-        .await;
-    let pool = PgPool::connect(&server.url()).await.unwrap();
-    let error = migrate(&pool).await.unwrap_err().to_string();
-    assert!(error.contains("drop schema fencegate cascade"), "{error}");
-    assert_eq!(
-        session
-            .run("select from pg_tables where schemaname = 'fencegate'")
-            .await,
-        Ok(1)
-    );
-    session.must("drop schema fencegate cascade").await;
-    migrate(&pool).await.unwrap();
-}
-
 /// An upgrade by logical replication begins with such a dump.
 #[tokio::test]
 async fn dump_without_data_is_migrated() {

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use fencegate::internal::database::schema::{SCRIPT, migrate};
 use futures::future::join_all;
 
-use super::{BASELINES, V0_1_0, V0_1_2, V0_1_3};
+use super::{V0_1_2, V0_1_3, V0_1_14};
 use crate::{
     support::Session,
     terminal::{Terminal, exit_status},
@@ -60,41 +60,38 @@ async fn repeat(url: &str, call: &str, is_done: &Cell<bool>) {
 }
 
 #[tokio::test]
-async fn upgrade_from_every_release_succeeds_beside_overlapping_transactions() {
-    for baseline in BASELINES {
-        let (server, mut session) = baseline.restore().await;
-        session.must(WAIT_FOR_UPGRADE).await;
-        session
-            .must("create table work (fence text); select fencegate.protect('work', fence_column => 'fence')")
-            .await;
-        let (url, is_done) = (server.url(), Cell::new(false));
-        let mut calls = vec!["select count(*) from fencegate.fences where held"];
-        if baseline != V0_1_0 {
-            calls.push("select fencegate.acquire_many('{billing}')");
-        }
-        session.acquire("billing").await;
-        let upgrade = async {
-            session.until("select count(distinct fence) = 3 from work").await;
-            let migrated = migrate(&sqlx::PgPool::connect(&url).await.unwrap()).await;
-            is_done.set(true);
-            migrated
-        };
-        let (migrated, ..) = tokio::join!(
-            upgrade,
-            cycle(&url, &is_done),
-            join_all((0..3).map(|job| hold(&url, job, 1, &is_done))),
-            join_all(calls.iter().map(|call| repeat(&url, call, &is_done))),
-        );
-        assert!(migrated.is_ok(), "{baseline:?}: {migrated:?}");
-        let broken = session.run("select fencegate.broken_protections()").await;
-        assert_eq!(broken, Ok(0), "{baseline:?}");
-    }
+async fn upgrade_from_the_last_release_succeeds_beside_overlapping_transactions() {
+    let (server, mut session) = V0_1_14.restore().await;
+    session.must(WAIT_FOR_UPGRADE).await;
+    session
+        .must("create table work (fence text); select fencegate.protect('work', fence_column => 'fence')")
+        .await;
+    let (url, is_done) = (server.url(), Cell::new(false));
+    let calls = [
+        "select count(*) from fencegate.fences where held",
+        "select fencegate.acquire_many('{billing}')",
+    ];
+    session.acquire("billing").await;
+    let upgrade = async {
+        session.until("select count(distinct fence) = 3 from work").await;
+        let migrated = migrate(&sqlx::PgPool::connect(&url).await.unwrap()).await;
+        is_done.set(true);
+        migrated
+    };
+    let (migrated, ..) = tokio::join!(
+        upgrade,
+        cycle(&url, &is_done),
+        join_all((0..3).map(|job| hold(&url, job, 1, &is_done))),
+        join_all(calls.iter().map(|call| repeat(&url, call, &is_done))),
+    );
+    migrated.unwrap();
+    assert_eq!(session.run("select fencegate.broken_protections()").await, Ok(0));
 }
 
 /// Without the option, no attempt is long enough for all three transactions to end.
 #[tokio::test]
 async fn upgrade_with_a_longer_pause_succeeds_beside_long_transactions() {
-    let (server, mut session) = V0_1_2.restore().await;
+    let (server, mut session) = V0_1_14.restore().await;
     session.must(WAIT_FOR_UPGRADE).await;
     session.must("create table work (fence text)").await;
     let (url, is_done, terminal) = (server.url(), Cell::new(false), Terminal::new());

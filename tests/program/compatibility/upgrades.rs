@@ -37,12 +37,6 @@ async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
         let fresh = server.create_database().await;
         Session::open(&fresh).await.must(SCRIPT).await;
         session.must(SCRIPT).await;
-        // An upgrade keeps these for calls that are under way, and for the user's views.
-        let drop_renamed = "select 'drop function ' || string_agg(oid::regprocedure::text, ', ') from pg_proc
-                             where pronamespace = 'fencegate'::regnamespace and proname like '%\\_v_'";
-        if let Some(drop_renamed) = session.value(drop_renamed).await {
-            session.must(&drop_renamed).await;
-        }
         let (upgraded, installed) = (definitions(&server.url()), definitions(&fresh));
         let difference = upgraded
             .lines()
@@ -51,6 +45,22 @@ async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
         assert!(upgraded == installed, "{baseline:?}: {difference:?}");
         assert_eq!(session.text(OUTDATED).await, "");
     }
+}
+
+#[tokio::test]
+async fn view_on_a_replaced_function_stops_the_upgrade_and_is_named() {
+    let (server, mut session) = V0_1_1.restore().await;
+    let create = "create view takeover as select fencegate.take('f')";
+    session.must(create).await;
+    let terminal = terminal_for(&server);
+    let error = terminal.fail(1, "fencegate migrate");
+    assert!(
+        error.contains("view public.takeover") && error.contains("Drop these objects"),
+        "{error}"
+    );
+    session.must("table takeover; drop view takeover").await;
+    terminal.run("fencegate migrate");
+    session.must(&format!("{create}; table takeover")).await;
 }
 
 /// Their triggers are all that tells of a detached partition's protection.
