@@ -220,10 +220,9 @@ impl<'a> PendingTransaction<'a> {
         if let [Operation::Bulk(_)] = self.transaction.operations[..] {
             statements.extend(rows::BEGIN_BULK);
         }
-        let begun = if definitions.has_functions() {
-            session
-                .begin_calls(&definitions.setting_names(), &statements)
-                .await
+        let begun = if definitions.needs_reset() {
+            let setting_names = Vec::from_iter(definitions.setting_names());
+            session.begin_for_reset(&setting_names, &statements).await
         } else {
             session.begin(begin, &statements).await
         };

@@ -8,6 +8,7 @@ use crate::support::{Backend, Session};
 
 const TABLE_QUERY: &str = concat!(
     include_str!("../../../src/store/postgres/rows/catalog/table.sql"),
+    include_str!("../../../src/store/postgres/rows/catalog/session_changes.sql"),
     include_str!("../../../src/store/postgres/rows/catalog/context.sql")
 );
 

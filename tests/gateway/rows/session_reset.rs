@@ -1,4 +1,4 @@
-//! A call leaves nothing in its session for the next tenant, and removes nothing that was there before.
+//! A call or a trigger leaves nothing in its session for the next tenant, and removes nothing that was there before.
 
 use std::sync::Arc;
 
@@ -201,6 +201,88 @@ async fn temporary_table_closes_a_direct_session_and_is_dropped_from_a_pooled_on
         let first = call(&client, tenant, &token, "keep", 200).await;
         let second = call(&client, tenant, &token, "keep", 200).await;
         assert_eq!(first == second, tenant == "pooled");
+    }
+}
+
+#[tokio::test]
+async fn call_succeeds_and_its_session_is_closed_if_the_reset_fails() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    // The reset reads pg_depend.
+    let create = "
+        create role owner superuser; create role gateway login noinherit in role owner;
+        alter role gateway set role = owner;
+        create function process(tenant text) returns int return pg_backend_pid();
+        create function demote(tenant text) returns int language plpgsql as $$ begin
+            revoke select on pg_depend from public;
+            alter role owner nosuperuser;
+            return pg_backend_pid();
+        end $$";
+    sql.must(create).await;
+    let client = gateway(
+        &backend.url.replace("postgres@", "gateway@"),
+        &["process", "demote"],
+    )
+    .await;
+    let token = client.acquire_for("tokyo", "1h").await;
+    let first = call(&client, "tokyo", &token, "demote", 200).await;
+    assert_eq!(
+        sql.run("select from pg_roles where rolname = 'owner' and not rolsuper")
+            .await,
+        Ok(1)
+    );
+    sql.must("alter role owner superuser").await;
+    assert_ne!(call(&client, "tokyo", &token, "process", 200).await, first);
+}
+
+#[tokio::test]
+async fn trigger_leaves_nothing_for_the_next_tenant() {
+    const CHANGES: [&str; 5] = [
+        "perform remember(new.tenant)",
+        "set app.tenant = 'secret'",
+        "set work_mem = '77MB'",
+        "create temp table if not exists staged as select new.tenant",
+        "execute 'declare open_rows cursor with hold for select 1'",
+    ];
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    sql.must(
+        "create function remember(tenant text) returns text return set_config('app.tenant', tenant, false)",
+    )
+    .await;
+    let mut tables = Vec::new();
+    for (index, change) in CHANGES.iter().enumerate() {
+        let create = format!(
+            "create table t{index} (id text primary key, tenant text, found text);
+             create function litter{index}() returns trigger language plpgsql as $$ begin
+                 new.found := concat(current_setting('app.tenant', true), to_regclass('staged'),
+                                     nullif(current_setting('work_mem'), '4MB'),
+                                     (select min(name) from pg_cursors where is_holdable));
+                 {change};
+                 return new;
+             end $$;
+             create trigger litter before insert on t{index} for each row execute function litter{index}()"
+        );
+        sql.must(&create).await;
+        tables.push(format!("t{index}:fence-column=tenant"));
+    }
+    let tables = Vec::from_iter(tables.iter().map(String::as_str));
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    for (route, url) in [("direct", &backend.url), ("pooled", &pooler.url())] {
+        let client = serve(url, &tables, Config::default()).await;
+        for (index, change) in CHANGES.iter().enumerate() {
+            for tenant in ["tokyo", "london"].map(|city| format!("{city}-{route}-{index}")) {
+                let token = client.acquire_for(&tenant, "1h").await;
+                let request = client.request("POST", &format!("/v1/fences/{tenant}/tables/t{index}"));
+                request
+                    .token(&token)
+                    .body(json!({"id": tenant}).to_string())
+                    .await
+                    .expect(201);
+            }
+            let found = format!("select string_agg(found, '') from t{index}");
+            assert_eq!(sql.text(&found).await, "", "{route}: {change}");
+        }
     }
 }
 

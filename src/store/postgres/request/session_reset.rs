@@ -1,5 +1,6 @@
-//! Undoes what a served function has left in its session, because the next request may be another tenant's.
-//! The reset shares the round trip of the commit. A rollback needs none, because it undoes all of this.
+//! Undoes what a served function or a trigger has left in its session, because the next request may be
+//! another tenant's. The reset shares the round trip of the commit. A rollback needs none, because it undoes
+//! all of this.
 //!
 //! A direct session is reset after the commit, and is closed if that fails. It is also closed if it has a
 //! temporary table, because PL/pgSQL would keep using the row type of a dropped one.

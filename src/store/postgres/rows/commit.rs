@@ -1,5 +1,5 @@
 //! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
-//! changed, stores the response under the idempotency key, and resets the session after a call.
+//! changed, stores the response under the idempotency key, and resets the session if needed.
 
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
@@ -32,8 +32,8 @@ impl RowWriter<'_> {
         let fires_triggers = last.is_some() || self.written_bulk.is_some();
         let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
         statements.extend(last.as_deref());
-        let committed = if self.definitions.has_functions() {
-            self.session.commit_calls(&statements).await
+        let committed = if self.definitions.needs_reset() {
+            self.session.commit_and_reset(&statements).await
         } else {
             self.session.commit(&statements).await
         };

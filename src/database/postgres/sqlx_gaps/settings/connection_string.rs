@@ -145,7 +145,10 @@ impl UrlParameters {
     /// Reads SQLAlchemy's `host=a:5432&host=b:5432`. To libpq, only the last `host` counts, and that meaning
     /// stays unless the last one has a port.
     fn read_repeated_hosts(&mut self, hosts: &[String]) {
-        if hosts.last().is_some_and(|last| split_host_parameter(last).is_some()) {
+        if hosts
+            .last()
+            .is_some_and(|last| split_host_parameter(last).is_some())
+        {
             let servers = hosts
                 .iter()
                 .map(|host| split_host_parameter(host).unwrap_or((host, "")));

@@ -25,8 +25,9 @@ pub(super) fn complete(parameters: &mut UrlParameters) -> Result<(), String> {
     let of_system = variable("PGSYSCONFDIR").map(|folder| PathBuf::from(folder).join("pg_service.conf"));
     let files = of_user.into_iter().chain(of_system).filter(|file| file.is_file());
     let heading = format!("[{service}]");
-    let section = find_section(files, &heading)?
-        .ok_or_else(|| format!("no service file has the section {heading}: name the file in PGSERVICEFILE"))?;
+    let section = find_section(files, &heading)?.ok_or_else(|| {
+        format!("no service file has the section {heading}: name the file in PGSERVICEFILE")
+    })?;
     parameters.fill_from(section);
     Ok(())
 }

@@ -1,5 +1,5 @@
--- Continues table.sql or function.sql. Adds the types of `root_type` with those that they are made of, and
--- the settings that psql would have. $2 and $3 are the operator's time zone and date style.
+-- Ends the query of table.sql or function.sql. Adds the types of `root_type` with those that they are made
+-- of, and the settings that psql would have. $2 and $3 are the operator's time zone and date style.
 , used_type (oid) as (
     select oid from root_type
      union

@@ -19,33 +19,8 @@ with recursive spelling (parts, place) as (
            unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]), p.proargnames, p.proargmodes)
                with ordinality a (type, name, mode, place)
      where coalesce(a.mode, 'i') in ('i', 'b', 'v')
-), reached (source) as (
-    -- The bodies of the function, and of the user's functions that these may call. Printing a parsed body
-    -- locks its tables, so only those are printed that call `set_config`, whose OID is 2078.
-    select prosrc || ' "' || proname || '"(' collate "C" from candidate
-     union
-    select unnest(array(
-               select case when p.prosqlbody::text ~ ':funcid 2078 ' then pg_get_function_sqlbody(p.oid)
-                           else p.prosrc end
-                 from pg_proc p
-                where p.proname = any (array(
-                          select unnest(array[called[1], lower(called[2])])::name
-                            from regexp_matches(source, '(?:"([^"]+)"|((?:\w|[^[:ascii:]])+))\s*\(', 'g') called))
-                  and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace)))
-      from reached
-), known_setting as (
-    select name, context from pg_settings
-), changeable_setting (name) as (
-    select name from known_setting
-     where (context = 'user' or context = 'superuser' and current_setting('is_superuser')::bool)
-       and name not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
-     union all
-    -- Postgres does not list custom settings, such as app.tenant.
-    (select lower(custom[1]) collate "default"
-       from regexp_matches((select replace(string_agg(source, ' '), '"', '') from reached),
-                           '(?:\mset\s+(?:session\s+)?|set_config\s*\(\s*(?:e?''+|\$\w*\$))'
-                           '((?:\w|[^[:ascii:]])+(?:\.(?:\w|[^[:ascii:]])+)+)', 'gi') custom
-     except select name from known_setting)
+), root_source (source) as (
+    select prosrc || ' "' || proname || '"(' from candidate
 ), root_type (oid) as (
     select type from argument
 ), description as (

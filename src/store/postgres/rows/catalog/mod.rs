@@ -36,9 +36,17 @@ use crate::{
 /// How long a definition is used before it is read again.
 const DEFINITION_TTL: Duration = Duration::from_secs(1);
 
-const TABLE_QUERY: &str = concat!(include_str!("table.sql"), include_str!("context.sql"));
+const TABLE_QUERY: &str = concat!(
+    include_str!("table.sql"),
+    include_str!("session_changes.sql"),
+    include_str!("context.sql")
+);
 static OLDER_TABLE_QUERY: LazyLock<String> = LazyLock::new(|| older_schema::with_stored_names(TABLE_QUERY));
-const FUNCTION_QUERY: &str = concat!(include_str!("function.sql"), include_str!("context.sql"));
+const FUNCTION_QUERY: &str = concat!(
+    include_str!("function.sql"),
+    include_str!("session_changes.sql"),
+    include_str!("context.sql")
+);
 
 /// The definitions of one request, by the names that requests use.
 #[derive(Default, PartialEq)]
@@ -56,22 +64,24 @@ impl Definitions {
         &self.functions[&function.name]
     }
 
-    pub(in crate::store::postgres) fn has_functions(&self) -> bool {
-        !self.functions.is_empty()
+    /// Returns whether a write runs the user's code that may leave something in its session.
+    pub(in crate::store::postgres) fn needs_reset(&self) -> bool {
+        self.setting_names().next().is_some()
     }
 
-    /// Returns [`FunctionDefinition::setting_names`] of each function.
-    pub(in crate::store::postgres) fn setting_names(&self) -> Vec<&str> {
-        self.functions
+    /// Returns the settings that each function, and the triggers of each table, may change.
+    pub(in crate::store::postgres) fn setting_names(&self) -> impl Iterator<Item = &str> {
+        let of_tables = self
+            .tables
             .values()
-            .map(|function| &*function.setting_names)
-            .collect()
+            .filter_map(|table| table.setting_names.as_deref());
+        of_tables.chain(self.functions.values().map(|function| &*function.setting_names))
     }
 
     /// Returns whether the write of one row of this table can check all of its effects in the same statement.
     pub(in crate::store::postgres) fn is_self_contained(&self, table: &Table) -> bool {
         let table = self.table(table);
-        !table.has_late_effects && !table.has_citus
+        !table.has_late_effects && !table.has_citus && table.setting_names.is_none()
     }
 
     /// Fails if a write or a call depends on the time zone, and psql probably has another one.

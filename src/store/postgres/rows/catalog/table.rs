@@ -41,6 +41,7 @@ pub(super) struct RelationDescription {
     has_late_effects: bool,
     has_side_effects: bool,
     has_user_triggers: bool,
+    setting_names: Option<String>,
     has_children: bool,
     relations: usize,
     unique_indexes: Vec<UniqueIndex>,
@@ -64,6 +65,9 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub has_late_effects: bool,
     /// Whether a write can change other rows, by a trigger, a rule or a foreign key.
     pub has_side_effects: bool,
+    /// The settings that its triggers may change, as the SQL literal of an array. `None` if they leave
+    /// nothing in their session.
+    pub setting_names: Option<String>,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
     pub has_children: bool,
     /// How many relations a query may read: this one, its partitions, and the tables behind a view.
@@ -198,6 +202,7 @@ impl TableDefinition {
             has_late_effects: relation.has_late_effects,
             has_side_effects: relation.has_side_effects,
             has_user_triggers: relation.has_user_triggers,
+            setting_names: relation.setting_names,
             has_children: relation.has_children,
             relations: relation.relations,
             unique_indexes: relation.unique_indexes,

@@ -1,0 +1,37 @@
+-- Continues table.sql or function.sql. Finds what the function bodies of `root_source` may change in their
+-- session. Postgres does not record that, so this searches their text.
+, reached (source) as (
+    -- These bodies, and those of the user's functions that they may call. Printing a parsed body
+    -- locks its tables, so only those are printed that call `set_config`, whose OID is 2078.
+    select source collate "C" from root_source
+     union
+    select unnest(array(
+               select case when p.prosqlbody::text ~ ':funcid 2078 ' then pg_get_function_sqlbody(p.oid)
+                           else p.prosrc end
+                 from pg_proc p
+                where p.proname = any (array(
+                          select unnest(array[called[1], lower(called[2])])::name
+                            from regexp_matches(source, '(?:"([^"]+)"|((?:\w|[^[:ascii:]])+))\s*\(', 'g') called))
+                  and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace)))
+      from reached
+), known_setting as (
+    select name, context from pg_settings
+), changeable_setting (name) as (
+    select name from known_setting
+     where (context = 'user' or context = 'superuser' and current_setting('is_superuser')::bool)
+       and name not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
+     union all
+    -- Postgres does not list custom settings, such as app.tenant.
+    (select lower(custom[1]) collate "default"
+       from regexp_matches((select replace(string_agg(source, ' '), '"', '') from reached),
+                           '(?:\mset\s+(?:session\s+)?|set_config\s*\(\s*(?:e?''+|\$\w*\$))'
+                           '((?:\w|[^[:ascii:]])+(?:\.(?:\w|[^[:ascii:]])+)+)', 'gi') custom
+     except select name from known_setting)
+), session_change as (
+    select from reached
+     where source ~* '\m(set_config|pg_temp|temp(orary)?\s+(table|view|sequence)|into\s+temp(orary)?|hold)\M'
+        -- The word after `set` tells this statement from an update.
+        or exists (select from regexp_matches(lower(replace(source, '"', '')), '\m(?:re)?set\s+([\w.]+)', 'g') word
+                    where word[1] ~ '\.|^(session|role|time|schema|all)$'
+                       or word[1] in (select lower(name) from known_setting))
+)
