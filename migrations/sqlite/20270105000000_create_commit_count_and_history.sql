@@ -1,10 +1,10 @@
 -- One row: the number of fencegate's commits, which reveals a restore. Releases up to 0.1.14 counted in
 -- user_version. The count goes on from there, because the file beside the database remembers that value.
-create table commit_count (
+create table fencegate_commit_count (
     commits integer not null
 ) strict;
 
-insert into commit_count select user_version from pragma_user_version;
+insert into fencegate_commit_count select user_version from pragma_user_version;
 
 -- Releases up to 0.1.14 created the other tables without a migration, so a file may have any of them.
 

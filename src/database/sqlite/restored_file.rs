@@ -42,14 +42,15 @@ pub(super) struct CommitCount(i32);
 
 impl CommitCount {
     async fn read(connection: &mut SqliteConnection) -> Result<Self, DatabaseError> {
-        let query = sqlx::query_scalar::<_, i64>("select commits from commit_count");
+        let query = sqlx::query_scalar::<_, i64>("select commits from fencegate_commit_count");
         Ok(Self(query.fetch_one(connection).await? as i32))
     }
 
     /// Counts the open write transaction, and returns the new count. A rollback takes that back.
     async fn increment(transaction: &mut SqliteConnection) -> Result<Self, DatabaseError> {
-        let query =
-            sqlx::query_scalar::<_, i64>("update commit_count set commits = commits + 1 returning commits");
+        let query = sqlx::query_scalar::<_, i64>(
+            "update fencegate_commit_count set commits = commits + 1 returning commits",
+        );
         Ok(Self(query.fetch_one(transaction).await? as i32))
     }
 

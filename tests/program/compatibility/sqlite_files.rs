@@ -84,7 +84,7 @@ async fn file_of_every_release_keeps_its_rows_and_gets_the_tables_of_a_new_file(
         let terminal = terminal_with_copy_of(&file);
         let (mut expected, version) = (rows(&terminal).await, user_version(&terminal).await);
         assert!(expected.contains_key("record"));
-        expected.insert("commit_count".into(), version.clone());
+        expected.insert("fencegate_commit_count".into(), version.clone());
         if file == V0_1_3.path("sqlite.db") {
             let adopted = "select format('%Q %d 1 1 NULL', fence, done_for) from schedule where done_for";
             expected.insert("scheduled_run".into(), query(&terminal, adopted).await);
@@ -147,9 +147,9 @@ fn commands_that_start_together_upgrade_the_file_once() {
 /// Makes the database and its side file what 0.1.14 would have left. A token is valid only in the file and
 /// the boot that have granted it, so no stored file has a live lease.
 async fn downgrade(terminal: &Terminal) {
-    let count = &query(terminal, "select quote(commits) from commit_count").await[0];
+    let count = &query(terminal, "select quote(commits) from fencegate_commit_count").await[0];
     let statements = format!(
-        "pragma user_version = {count}; drop table commit_count;
+        "pragma user_version = {count}; drop table fencegate_commit_count;
          delete from migration where version > 20261218000000"
     );
     query(terminal, &statements).await;
