@@ -29,20 +29,18 @@ pub const OTHER_DATABASE_ADVICE: &str =
     "Both databases use the same lock service and prefix: give each its own prefix in --locks";
 
 /// The servers, jobs, holders and recent troubles.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = TroubleList))]
 pub struct Overview {
     /// The database, and the lock service if that is another server.
-    #[serde(default)]
     pub servers: Vec<ServerHealth>,
     /// The tables that had lost their protection at the gateway's last check, which it makes once a minute.
     /// Absent if there are none. The query does not filter or limit this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_protections: Vec<LostProtection>,
-    /// The jobs, overdue and failed ones first. Null unless the database is Postgres with the current schema.
+    /// The jobs, overdue and failed ones first. Null unless the database is Postgres.
     pub jobs: Option<Vec<JobInfo>>,
     /// The number of jobs, including those beyond the limit, up to 10,000. Retired jobs do not count.
-    #[serde(default)]
     pub job_count: u64,
     /// How many of them are in each state. Absent without jobs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -52,10 +50,8 @@ pub struct Overview {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs_without_token: Vec<String>,
     /// The held fences, and then the reserved ones. Those with waiters come first, then the longest held.
-    #[serde(default)]
     pub fences: Vec<FenceInfo>,
     /// The number of held fences, including those beyond the limit.
-    #[serde(default)]
     pub held_count: u64,
     /// The fences that had trouble in the last 24 hours, newest first.
     pub troubles: Vec<TroubleInfo>,

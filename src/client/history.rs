@@ -25,9 +25,7 @@ impl Client {
     /// The stream requests each page when you poll it, and you can drop it at any time.
     ///
     /// # Errors
-    /// If a page fails, the stream yields one of the [common errors](crate::client#errors) and ends. A
-    /// gateway that is too old to keep a history responds with a [`ClientError::Problem`] named
-    /// `route-not-found`.
+    /// If a page fails, the stream yields one of the [common errors](crate::client#errors) and ends.
     pub fn history(&self, fence: &FenceName) -> BoxStream<'static, Result<HistoryEntry, ClientError>> {
         self.list(history_path(fence), "history", ("", ""))
     }
@@ -61,16 +59,12 @@ impl Client {
         Ok(answer.since_success_ms.map(Duration::from_millis))
     }
 
-    /// Returns the overview of the fences with a prefix, or `None` from a gateway before version 0.1.6.
+    /// Returns the overview of the fences with a prefix.
     #[doc(hidden)]
-    pub async fn overview(&self, prefix: &str, limit: u32) -> Result<Option<Overview>, ClientError> {
+    pub async fn overview(&self, prefix: &str, limit: u32) -> Result<Overview, ClientError> {
         let query = [("prefix", prefix.to_owned()), ("limit", limit.to_string())];
         let request = self.request(Method::GET, "/v1/troubles").query(&query);
-        let overview: Overview = match self.send(request).await {
-            Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => return Ok(None),
-            response => response?.json()?,
-        };
-        Ok((!overview.servers.is_empty()).then_some(overview))
+        self.send(request).await?.json()
     }
 }
 

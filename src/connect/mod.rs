@@ -190,15 +190,15 @@ pub fn sqlite_file(url: &str) -> Option<PathBuf> {
     let file = text::trim(url).strip_prefix("sqlite:")?;
     let file = file.strip_prefix("//").unwrap_or(file);
     let name = text::trim(file.split_once('?').map_or(file, |(name, _)| name));
-    // Earlier versions used the whole text as the file name, so keep using such a file if it exists.
-    let earlier = [
+    // A file that exists under the whole text has the fences. A new one would restart their token numbers.
+    let spellings = [
         file,
         &format!("{name}\r"),
         &format!("{name} "),
         &format!("{name}\n"),
     ];
     let exists = |name: &&&str| Path::new(name).exists();
-    let found = [name].iter().chain(&earlier).find(exists).copied();
+    let found = [name].iter().chain(&spellings).find(exists).copied();
     Some(PathBuf::from(found.unwrap_or(name))).filter(|file| !file.as_os_str().is_empty())
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Hexadecimal digits that identify a Postgres database, on its primary and its standbys. The default is an
-/// unknown database, such as an SQLite file, or that of a lock from an earlier release.
+/// unknown database, such as an SQLite file, or that of a stored lock that names none.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DatabaseId(String);
 
@@ -30,7 +30,8 @@ impl DatabaseId {
 
         let query = "select to_hex(s.system_identifier) || to_hex(d.oid::bigint)
                        from pg_control_system() s, pg_database d where d.datname = current_database()";
-        match super::postgres::one(pool, || sqlx::query(query)).await {
+        // A missing migration must not pass for a hidden identifier.
+        match super::postgres::one(&pool.for_any_schema(), || sqlx::query(query)).await {
             Ok(row) => Ok(Self(row.try_get(0)?)),
             Err(NotMigrated(_) | NotPermitted(_) | Refused(_)) => Ok(Self::default()),
             Err(error) => Err(error),

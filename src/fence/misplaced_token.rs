@@ -17,8 +17,7 @@ pub struct MisplacedToken {
 
 impl MisplacedToken {
     /// Looks up which other fence a refused token belongs to. Returns `None` if there is none. Also returns
-    /// `None` if the database cannot tell, for example with an older schema, because the refusal stands
-    /// either way.
+    /// `None` if the database cannot tell, because the refusal stands either way.
     pub async fn find(fences: &dyn Fences, fence: &FenceName, token: &TokenDigest) -> Option<Self> {
         let owner = fences.fence_of_token(token).await.ok()??;
         (owner != *fence).then(|| Self {

@@ -308,7 +308,20 @@ pub trait Fences: Jobs + FenceAdmin {
         nonce: &Nonce,
         lock_ttl: Option<Duration>,
     ) -> Result<Option<Token>, Error> {
-        repeat_grant_of_present_run(self, fence, nonce, lock_ttl).await
+        // This finds only a token of the present server run. In SQLite, no other token is current.
+        let state = self.state(fence).await?;
+        let token = Token {
+            number: state.number,
+            secret: Secret::new(nonce, &state.server_run),
+        };
+        let confirmed = match (self.check(fence, &token.digest()).await, lock_ttl) {
+            (Ok(()), Some(ttl)) => self.extend(fence, &token, ttl).await,
+            (checked, _) => checked,
+        };
+        match confirmed {
+            Err(Error::Refused(_) | Error::LeaseLost) => Ok(None),
+            confirmed => confirmed.map(|()| Some(token)),
+        }
     }
 
     /// Grants a token to the holder of a lock in another service. Once the token is returned, no transaction
@@ -363,28 +376,6 @@ pub trait Fences: Jobs + FenceAdmin {
     /// # Errors
     /// [`Error::Refused`] if it may not.
     async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error>;
-}
-
-/// [`Fences::repeat_grant`] for a token of the present server run. In SQLite, no other token is current.
-async fn repeat_grant_of_present_run(
-    fences: &(impl Fences + ?Sized),
-    fence: &FenceName,
-    nonce: &Nonce,
-    lock_ttl: Option<Duration>,
-) -> Result<Option<Token>, Error> {
-    let state = fences.state(fence).await?;
-    let token = Token {
-        number: state.number,
-        secret: Secret::new(nonce, &state.server_run),
-    };
-    let confirmed = match (fences.check(fence, &token.digest()).await, lock_ttl) {
-        (Ok(()), Some(ttl)) => fences.extend(fence, &token, ttl).await,
-        (checked, _) => checked,
-    };
-    match confirmed {
-        Err(Error::Refused(_) | Error::LeaseLost) => Ok(None),
-        confirmed => confirmed.map(|()| Some(token)),
-    }
 }
 
 /// The runs of scheduled jobs: one success for each scheduled time.
@@ -492,10 +483,9 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns the tables that have lost their protection, or `None` if the schema is too old to tell. Takes
-    /// no lock on them.
-    async fn lost_protections(&self) -> Result<Option<Vec<LostProtection>>, Error> {
-        Ok(Some(Vec::new()))
+    /// Returns the tables that have lost their protection. Takes no lock on them.
+    async fn lost_protections(&self) -> Result<Vec<LostProtection>, Error> {
+        Ok(Vec::new())
     }
 }
 

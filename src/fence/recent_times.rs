@@ -1,8 +1,8 @@
 //! What became of a job's latest scheduled times.
 //!
 //! fencegate is no scheduler, and sees only the times for which a run began. It infers the missing ones from
-//! the usual interval between those. This code serves SQLite and older schemas. The current schema of
-//! Postgres has `sql/history/recent_times.sql` instead.
+//! the usual interval between those. This code serves SQLite. Postgres has
+//! `sql/history/recent_times.sql` instead.
 
 use std::collections::BTreeMap;
 

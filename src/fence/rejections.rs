@@ -21,7 +21,6 @@ use crate::name::FenceName;
 use crate::{
     database::{DatabaseError, postgres as database},
     error::Error,
-    fence::postgres::older_schema,
     text,
 };
 
@@ -243,15 +242,11 @@ pub(super) async fn store_in_postgres(
     pool: &database::PrimaryPool,
     rejections: &[Rejection],
 ) -> Result<(), Error> {
-    let statement = "select fencegate.record_rejections($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
-    match store_with(pool, statement, rejections).await {
-        Err(DatabaseError::NotMigrated(_)) => {
-            Ok(store_with(pool, older_schema::RECORD_REJECTIONS, rejections).await?)
-        }
+    match insert(pool, rejections).await {
         // One key that the database's encoding cannot store must not cost the other rejections their rows.
         Err(DatabaseError::Untranslatable(_)) => {
             let rejections: Vec<_> = rejections.iter().cloned().map(in_ascii).collect();
-            Ok(store_with(pool, statement, &rejections).await?)
+            Ok(insert(pool, &rejections).await?)
         }
         stored => Ok(stored?),
     }
@@ -266,20 +261,15 @@ fn in_ascii(mut rejection: Rejection) -> Rejection {
     rejection
 }
 
-/// Postgres ignores parameters that the statement does not use.
 #[cfg(feature = "postgres-base")]
-async fn store_with(
-    pool: &database::PrimaryPool,
-    statement: &'static str,
-    rejections: &[Rejection],
-) -> Result<(), DatabaseError> {
+async fn insert(pool: &database::PrimaryPool, rejections: &[Rejection]) -> Result<(), DatabaseError> {
     let Some(first) = rejections.first() else {
         return Ok(());
     };
     let now = OffsetDateTime::now_utc();
     // Not retried on another connection, because a retry could count the refusals twice.
     let mut transaction = database::begin(pool).await?;
-    sqlx::query(statement)
+    sqlx::query("select fencegate.record_rejections($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)")
         .persistent(false)
         .bind(first.source.as_str())
         .bind(database::column(rejections, |rejection| {
@@ -313,25 +303,18 @@ pub(super) async fn read_from_postgres(
     before: Option<i64>,
     limit: u32,
 ) -> Result<Vec<StoredRejection>, Error> {
-    let read = |relation: &str| {
-        let view = older_schema::with_newer_columns(
-            relation,
-            "id, at, fence, reason, presented, current, (extract(epoch from late) * 1000)::bigint as late_ms,
-             source, client, relation, key, count",
-        );
-        let query = format!(
-            "select * from {view} where ($1::text is null or fence = $1) and id < $2 order by id desc limit $3"
-        );
-        sqlx::query(sqlx::AssertSqlSafe(query))
-            .bind(fence.map(FenceName::as_str))
-            .bind(before.unwrap_or(i64::MAX))
-            .bind(i64::from(limit))
-    };
-    let rows = match database::rows(pool, || read("rejections")).await {
-        Err(DatabaseError::NotMigrated(_)) => database::rows(pool, || read(older_schema::REJECTIONS)).await,
-        rows => rows,
-    };
-    rows?.iter().map(read_rejection).collect()
+    let rows = database::rows(pool, || {
+        sqlx::query(
+            "select id, at, fence, reason, presented, current, source, client, relation, key, count,
+                    (extract(epoch from late) * 1000)::bigint as late_ms
+               from fencegate.rejections
+              where ($1::text is null or fence = $1) and id < $2 order by id desc limit $3",
+        )
+        .bind(fence.map(FenceName::as_str))
+        .bind(before.unwrap_or(i64::MAX))
+        .bind(i64::from(limit))
+    });
+    rows.await?.iter().map(read_rejection).collect()
 }
 
 #[cfg(feature = "postgres-base")]

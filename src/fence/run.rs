@@ -111,7 +111,7 @@ impl Verdict {
         all.into_iter().find(|verdict| verdict.reason() == reason)
     }
 
-    /// Infers the verdict where no known reason is given, for example by an older or a newer server.
+    /// Infers the verdict where no known reason is given, for example by SQLite or by a newer server.
     pub(crate) fn without_reason(has_succeeded: bool, reported: Outcome) -> Self {
         match (has_succeeded, reported) {
             (true, Outcome::Succeeded) => Self::Returned,

@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     fence::{
         claim::Claims,
-        postgres::{enter_session, fenced_transaction::try_enter, older_schema},
+        postgres::{enter_session, fenced_transaction::try_enter},
     },
 };
 
@@ -30,7 +30,6 @@ const COMMIT_SYNCHRONOUSLY: &str = "
 const DESCRIBE_SESSION: &str = "
     select pg_catalog.current_setting('fencegate.token') as tokens,
            pg_catalog.current_setting('synchronous_commit') as synchronous_commit,
-           pg_catalog.to_regclass('fencegate.fenced_session') is null as has_older_schema,
            case when me.rolsuper and not owner.rolsuper then 'connect as a role that is not a superuser'
                 when not pg_catalog.pg_has_role(owner.oid, me.oid, 'usage')
                 then 'have an administrator run: ' || fencegate.missing_grant() end as remedy
@@ -52,7 +51,6 @@ pub(super) struct FencedLogin {
     /// The application's pool, whose settings the sessions have.
     pub(super) source: PgPool,
     pub(super) claims: Claims,
-    pub(super) has_older_schema: bool,
     /// Works around the connection limit that all pools share under `#[sqlx::test]`.
     pub(super) shared_limit: SharedLimit,
     /// The settings that entering a fence changes. They are sent at startup, so that they become the
@@ -67,7 +65,6 @@ impl FencedLogin {
         let mut login = Self {
             source: source.clone(),
             claims,
-            has_older_schema: false,
             shared_limit: SharedLimit::default(),
             defaults: Vec::new(),
         };
@@ -78,7 +75,6 @@ impl FencedLogin {
             ("fencegate.token", session.try_get("tokens")?),
             ("synchronous_commit", session.try_get("synchronous_commit")?),
         ];
-        login.has_older_schema = session.try_get("has_older_schema")?;
         if let Some::<&str>(remedy) = session.try_get("remedy")? {
             tracing::warn!(
                 "fenced pool blocks takeovers by other roles and forced releases, because fencegate may not \
@@ -157,9 +153,6 @@ impl FencedLogin {
             try_enter(&mut transaction, fence, token, false).await?;
         }
         enter_session::enter(&mut transaction, &self.claims, false).await?;
-        if self.has_older_schema {
-            older_schema::mark(&mut transaction).await?;
-        }
         Ok(transaction.commit().await.map_err(DatabaseError::from)?)
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     error::{Error, LEASE_IS_OVER_PARAMETER},
     fence::{
         claim::Claims,
-        postgres::{enter_session, fenced_transaction::find_loss, older_schema},
+        postgres::{enter_session, fenced_transaction::find_loss},
     },
 };
 
@@ -125,11 +125,9 @@ impl std::fmt::Debug for FencedPool {
 }
 
 fn pool_with_hooks(login: &FencedLogin, fenced: Weak<FencedPool>) -> PgPool {
-    let mut options = login.shared_limit.pool_options(&login.source);
-    if login.has_older_schema {
-        options = older_schema::check_each_checkout(options);
-    }
-    options
+    login
+        .shared_limit
+        .pool_options(&login.source)
         .after_connect(move |connection, _| {
             let fenced = fenced.upgrade().ok_or(sqlx::Error::PoolClosed);
             async move { fenced?.after_connect(connection).await }.boxed()

@@ -65,14 +65,13 @@ pub(super) async fn monitor(gateway: Arc<Gateway>) {
     let mut is_failure_logged = false;
     loop {
         match gateway.locks.fences().lost_protections().await {
-            Ok(Some(lost)) => {
+            Ok(lost) => {
                 gateway.telemetry.metrics.protections_checked(lost.len());
                 gateway.lost_protections.update(lost);
                 is_failure_logged = false;
             }
-            // The health check reports an older schema, and these errors.
-            Ok(None)
-            | Err(Error::Database(DatabaseError::Unavailable(_) | DatabaseError::NotMigrated(_))) => {}
+            // The health check reports these errors.
+            Err(Error::Database(DatabaseError::Unavailable(_) | DatabaseError::NotMigrated(_))) => {}
             Err(_) if is_failure_logged => {}
             Err(error) => {
                 tracing::warn!(%error, "protections of tables not checked");

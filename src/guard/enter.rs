@@ -3,7 +3,7 @@
 use sqlx::{PgConnection, Row};
 
 use crate::{
-    database::DatabaseError,
+    database::{DatabaseError, postgres::require_revision},
     error::Error,
     fence::{claim::Claims, postgres::refusal_of},
 };
@@ -16,14 +16,20 @@ use crate::{
 const ENTER: &str = "
     select case when pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'
                      and (true or exists (select from pg_catalog.pg_am)) then null
-                else fencegate.try_enter($1, $2) is true end";
+                else fencegate.try_enter($1, $2) is true end,
+           fencegate.revision()";
 
 /// Enters the fences in the open transaction.
 pub(super) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Result<(), Error> {
     for (fence, token) in claims.tokens() {
         let query = sqlx::query(ENTER).bind(fence.as_str()).bind(token.expose());
         let row = query.fetch_one(&mut *connection).await.map_err(add_grant_hint)?;
-        if let Some(false) = row.try_get(0)? {
+        // A standby may lag behind a migration, and nothing is written there.
+        let Some::<bool>(is_admitted) = row.try_get(0)? else {
+            continue;
+        };
+        require_revision(row.try_get(1)?)?;
+        if !is_admitted {
             return Err(refusal_of(connection, fence, &token.digest()).await?);
         }
     }

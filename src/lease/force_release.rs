@@ -103,7 +103,8 @@ impl Locks {
         let service = if found.is_held {
             Some(found.service)
         } else {
-            // An earlier forced release may have left the lock, too. The oldest schemas have no history.
+            // An earlier forced release may have left the lock, too. A failure to read the history must not
+            // keep an operator from freeing the fence.
             let last = self
                 .fences
                 .history(fence, None, 1)

@@ -98,7 +98,7 @@ impl Locks {
         match kind {
             LeaseKind::Plain => self.acquire_grant(fence, options).await.map(Ok),
             LeaseKind::Once(_) => match self.acquire_fence(fence, &AcquireParams { options, kind }).await {
-                // An older schema cannot tell the reason.
+                // The fence is held, even if the reason cannot be read.
                 Err(held @ Error::Held { .. }) => {
                     self.read_skip_reason(fence, None).await.map(Err).or(Err(held))
                 }

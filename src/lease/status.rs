@@ -197,7 +197,6 @@ impl Locks {
         };
         let queued: Vec<_> = fences.iter_mut().filter(waits_in_database).collect();
         let names: Vec<_> = queued.iter().map(|fence| fence.name.as_str()).collect();
-        // The oldest schemas have no queue.
         if !names.is_empty()
             && let Ok(Ok(counts)) = timeout(LIST_TIMEOUT, self.fences.count_waiters(&names)).await
         {

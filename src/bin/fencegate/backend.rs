@@ -280,9 +280,9 @@ impl Backend {
         Ok(fences)
     }
 
-    /// Returns the overview of the fences with a prefix, or `None` if the gateway or the schema is too old. A
-    /// gateway returns at most [`PAGE_SIZE`] entries of each list.
-    pub async fn overview(&self, prefix: &str, limit: u32) -> anyhow::Result<Option<Overview>> {
+    /// Returns the overview of the fences with a prefix. A gateway returns at most [`PAGE_SIZE`] entries of
+    /// each list.
+    pub async fn overview(&self, prefix: &str, limit: u32) -> anyhow::Result<Overview> {
         let locks = match self {
             Self::Gateway(client) => return Ok(client.overview(prefix, limit.min(PAGE_SIZE)).await?),
             Self::Servers { locks, .. } => locks,
@@ -290,17 +290,13 @@ impl Backend {
         // Report the database as healthy: if it is down, reading the overview fails anyway.
         let servers =
             async { describe_servers(locks, None, check_lock_service(locks, HEALTH_CHECK_TIMEOUT).await) };
-        let mut overview = match Overview::read(locks, &NameFilter::prefix(prefix), limit, servers).await {
-            Err(Error::Database(DatabaseError::NotMigrated(_))) => return Ok(None),
-            overview => self.run_request(ready(overview)).await?,
-        };
+        let overview = Overview::read(locks, &NameFilter::prefix(prefix), limit, servers).await;
+        let mut overview = self.run_request(ready(overview)).await?;
         overview.lost_protections = match locks.fences().lost_protections().await {
-            Err(Error::Database(DatabaseError::NotPermitted(_) | DatabaseError::NotMigrated(_))) => {
-                Vec::new()
-            }
-            lost => self.run_request(ready(lost)).await?.unwrap_or_default(),
+            Err(Error::Database(DatabaseError::NotPermitted(_))) => Vec::new(),
+            lost => self.run_request(ready(lost)).await?,
         };
-        Ok(Some(overview))
+        Ok(overview)
     }
 
     /// Reads a record. If there is a token, fails unless that token is current.

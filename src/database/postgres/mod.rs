@@ -16,6 +16,7 @@ mod pool_shares;
 mod pooler;
 mod primary_pool;
 mod primary_search;
+mod revision;
 pub mod schema;
 mod server_facts;
 mod server_group;
@@ -31,6 +32,7 @@ pub(crate) use self::{
     pg_session::PgSession,
     pool_shares::PoolShares,
     primary_pool::connect_with,
+    revision::require_revision,
     session_setup::DIRECT_SESSION_SETTINGS,
     sqlx_gaps::{
         replication_warning::replicated,

@@ -1,27 +1,17 @@
 //! The schema in Postgres. One script installs and upgrades it, for this library as for psql and the clients.
 
-use std::{sync::LazyLock, time::Duration};
+use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Row};
 
+pub use super::revision::{REVISION, SCRIPT};
 use super::{
     commit::commit,
     primary_pool::PrimaryPool,
+    revision::require_revision,
     statements::{acquire, begin, one},
 };
 use crate::database::{DatabaseError, SqlState};
-
-/// The one statement with which [`migrate`] changes the schema. `tools/generate-schema` writes it.
-pub const SCRIPT: &str = include_str!("../../../sql/schema.sql");
-
-/// The revision of [`SCRIPT`], which `fencegate.revision()` returns after [`migrate`].
-pub static REVISION: LazyLock<i32> = LazyLock::new(|| {
-    let declaration = SCRIPT.split_once("revision constant int := ");
-    let digits = declaration.and_then(|(_, rest)| rest.split(';').next());
-    digits
-        .and_then(|digits| digits.parse().ok())
-        .expect("the script declares its revision")
-});
 
 /// Returns the part of [`SCRIPT`] that comes from this file in `sql/`, or nothing if there is no such file.
 pub fn source_file(path: &str) -> &'static str {
@@ -64,6 +54,7 @@ pub async fn migrate(pool: impl Into<PrimaryPool>) -> Result<(), DatabaseError> 
 /// Like [`migrate`]. An upgrade may hold jobs back for `max_pause` at a time, while it waits for their open
 /// transactions.
 pub async fn migrate_with(pool: &PrimaryPool, max_pause: Option<Duration>) -> Result<(), DatabaseError> {
+    let pool = &pool.for_any_schema();
     let mut transaction = begin(pool).await?;
     if let Some(pause) = max_pause {
         let setting = format!("set local fencegate.max_pause = '{} ms'", pause.as_millis());
@@ -98,15 +89,8 @@ pub async fn migrate_with(pool: &PrimaryPool, max_pause: Option<Duration>) -> Re
 /// # Errors
 /// [`DatabaseError::NotMigrated`] or [`DatabaseError::NotPermitted`] if not.
 pub async fn check_migrated(pool: &PrimaryPool) -> Result<(), DatabaseError> {
-    let found: i32 = one(pool, || sqlx::query("select fencegate.revision()"))
-        .await?
-        .try_get(0)?;
-    if found < *REVISION {
-        return Err(DatabaseError::NotMigrated(format!(
-            "the schema has revision {found}, and this program needs {}",
-            *REVISION
-        )));
-    }
+    let row = one(pool, || sqlx::query("select fencegate.revision()")).await?;
+    require_revision(row.try_get(0)?)?;
     // A dump without data has the functions, too.
     let row = one(pool, || {
         sqlx::query("select exists (select from fencegate.migration)")
@@ -118,8 +102,8 @@ pub async fn check_migrated(pool: &PrimaryPool) -> Result<(), DatabaseError> {
     }
 }
 
-/// Returns the functions that are not those of [`SCRIPT`], although the schema has its revision: an earlier
-/// program has put its own back, or they were edited.
+/// Returns the functions that are not those of [`SCRIPT`], although the schema has its revision, because
+/// they were replaced or edited.
 ///
 /// # Errors
 /// [`DatabaseError::NotMigrated`] if the schema has no revision.

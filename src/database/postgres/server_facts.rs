@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::{pooler::Pooler, session_setup::SessionFacts};
+use super::{pooler::Pooler, revision::REVISION, session_setup::SessionFacts};
 
 /// The combined [`SessionFacts`] of all connections of a pool.
 #[derive(Debug, Default)]
@@ -15,6 +15,8 @@ pub(super) struct ServerFacts {
     pub(super) sharing_checked: tokio::sync::OnceCell<()>,
     /// Whether commits are stuck behind a lost standby: the latest [`SessionFacts::waits_for_standby`].
     pub(super) waits_for_standby: AtomicBool,
+    /// Whether the schema was as new as this program when a session last read its revision.
+    pub(super) has_current_schema: AtomicBool,
     /// Why a new connection has rejected this server as unsupported. A checkout takes and reports it, because
     /// sqlx itself would keep retrying.
     pub(super) configuration_error: Mutex<Option<String>>,
@@ -40,8 +42,17 @@ impl ServerFacts {
             Err(_) => return,
         };
         self.record_pooler(session.pooler);
+        self.record_revision(session.revision);
         self.waits_for_standby
             .store(session.waits_for_standby, Ordering::Relaxed);
+    }
+
+    /// Records the schema's revision, unless the role could not read it.
+    pub(super) fn record_revision(&self, revision: Option<i32>) {
+        if let Some(revision) = revision {
+            self.has_current_schema
+                .store(revision >= *REVISION, Ordering::Relaxed);
+        }
     }
 
     /// Records a detected pooler. The pool keeps its precautions even if later connections detect none.

@@ -4,6 +4,7 @@ use sqlx::{PgConnection, Row};
 
 use super::{
     pooler::{self, Pooler},
+    revision::revision_column,
     sqlx_gaps::{replication_warning, warning_languages},
 };
 
@@ -16,6 +17,8 @@ pub(super) struct SessionFacts {
     pub(super) pooler: Pooler,
     /// Whether many commits of this role wait for a lost standby.
     pub(super) waits_for_standby: bool,
+    /// The schema's revision, or `None` if the login may not use the schema.
+    pub(super) revision: Option<i32>,
 }
 
 /// An SQL expression for whether many commits wait for a lost standby. A commit that no standby confirms
@@ -59,6 +62,8 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
                 set_config('application_name', 'fencegate', false),
                 to_regclass('pg_catalog.pg_dist_local_group') is not null as has_citus,
                 current_setting('synchronous_standby_names') <> '' as has_standby, ",
+        revision_column!(),
+        ", ",
         waits_for_standby!()
     ));
     let row = match statement.fetch_one(&mut *connection).await {
@@ -93,6 +98,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
     Ok(SessionFacts {
         pooler,
         waits_for_standby: row.try_get("waits_for_standby")?,
+        revision: row.try_get("revision")?,
     })
 }
 

@@ -1,10 +1,11 @@
 //! Fenced sessions in Postgres. A session that has entered a fence is registered in the database, so the next
 //! holder terminates it, also between its transactions. That requires a direct connection.
 
-use sqlx::PgConnection;
+use sqlx::{PgConnection, Row};
 
 use super::refusal_of;
 use crate::{
+    database::postgres::require_revision,
     error::{Error, RefusalReason},
     fence::claim::Claims,
 };
@@ -20,10 +21,13 @@ pub(crate) async fn enter(
     is_prepared: bool,
 ) -> Result<(), Error> {
     for (fence, token) in claims.tokens() {
-        let enter = sqlx::query("select fencegate.enter_session($1, $2)").persistent(is_prepared);
-        let enter = enter.bind(fence.as_str()).bind(token.expose());
-        match enter.execute(&mut *connection).await {
-            Ok(_) => {}
+        let enter = sqlx::query("select fencegate.enter_session($1, $2), fencegate.revision()");
+        let enter = enter
+            .persistent(is_prepared)
+            .bind(fence.as_str())
+            .bind(token.expose());
+        match enter.fetch_one(&mut *connection).await {
+            Ok(row) => require_revision(row.try_get(1)?)?,
             Err(error) if is_refusal(&error) => {
                 return Err(refusal_of(connection, fence, &token.digest()).await?);
             }

@@ -53,7 +53,8 @@ const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// - [`Error::NotInTransaction`] if no transaction is open, and [`Error::InSavepoint`] inside a savepoint.
 ///   Both rely on sqlx, which does not see a `begin` or a `savepoint` that you have sent as text.
 /// - [`Error::Database`] if the database fails. It contains a retryable [`DatabaseError::Conflict`] if the
-///   token was replaced after a repeatable read or serializable transaction took its snapshot.
+///   token was replaced after a repeatable read or serializable transaction took its snapshot. After
+///   [`DatabaseError::NotMigrated`], the transaction is aborted, too.
 ///
 /// # Cancel safety
 /// If you drop the future, the transaction may or may not have entered the fence. You must roll it back.
@@ -66,7 +67,10 @@ pub async fn enter(connection: &mut PgConnection, fence: &FenceName, token: &Tok
     }
     // Behind a pooler, the next transaction has another session, which lacks the prepared statement.
     let entered = try_enter(connection, fence, token, false).await;
-    if matches!(entered, Err(Error::Refused(_))) {
+    if matches!(
+        entered,
+        Err(Error::Refused(_) | Error::Database(DatabaseError::NotMigrated(_)))
+    ) {
         let _ = connection.execute(ABORT).await;
     }
     entered
@@ -78,13 +82,15 @@ pub(crate) async fn try_enter(
     token: &Token,
     is_prepared: bool,
 ) -> Result<(), Error> {
-    let row = sqlx::query("select fencegate.try_enter($1, $2)")
+    let row = sqlx::query("select fencegate.try_enter($1, $2), fencegate.revision()")
         .persistent(is_prepared)
         .bind(fence.as_str())
         .bind(token.expose())
         .fetch_one(&mut *connection)
         .await;
-    if row.map_err(DatabaseError::from)?.try_get(0)? {
+    let row = row.map_err(DatabaseError::from)?;
+    database::require_revision(row.try_get(1)?)?;
+    if row.try_get(0)? {
         Ok(())
     } else {
         Err(refusal_of(connection, fence, &token.digest()).await?)

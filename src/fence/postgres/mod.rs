@@ -3,7 +3,6 @@
 pub(crate) mod enter_session;
 pub(crate) mod fenced_transaction;
 mod listing;
-pub(crate) mod older_schema;
 mod protections;
 pub(crate) mod schedule;
 
@@ -26,7 +25,7 @@ use super::{
     Release, RunEnd, RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence,
     lease_batches::{LeaseBatches, Replacement},
     notifications::Notifications,
-    recent_times::{self, TimeOutcome},
+    recent_times::TimeOutcome,
     rejections::{Rejection, StoredRejection},
 };
 use crate::{
@@ -60,7 +59,7 @@ pub struct PostgresFences {
 impl PostgresFences {
     /// Uses this pool. Does not connect yet.
     pub fn new(pool: impl Into<database::PrimaryPool>) -> Self {
-        let pool = pool.into();
+        let pool = pool.into().for_current_schema();
         Self {
             acquisitions: pool.for_acquisitions(),
             batches: LeaseBatches::new(pool.clone()),
@@ -234,19 +233,14 @@ impl Fences for PostgresFences {
         &self,
         fence: &FenceName,
         nonce: &Nonce,
-        lock_ttl: Option<Duration>,
+        _lock_ttl: Option<Duration>,
     ) -> Result<Option<Token>, Error> {
         let row = database::run_alone(&self.acquisitions, || {
             sqlx::query("select fencegate.repeat_grant($1, $2)")
                 .bind(fence.as_str())
                 .bind(Uuid::from_bytes(nonce.0))
         });
-        match row.await {
-            Err(DatabaseError::NotMigrated(_)) => {
-                super::repeat_grant_of_present_run(self, fence, nonce, lock_ttl).await
-            }
-            row => read_token(&row?),
-        }
+        read_token(&row.await?)
     }
 
     async fn take(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
@@ -278,8 +272,8 @@ impl Fences for PostgresFences {
         if request.once.is_none() && self.batches.replace(replacement).await {
             return Ok(Some(next));
         }
-        let take = |statement: &'static str| {
-            sqlx::query(statement)
+        let row = database::run_alone(&self.acquisitions, || {
+            sqlx::query("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9, ttl => $10)")
                 .bind(request.fence.as_str())
                 .bind(number)
                 .bind(over)
@@ -289,18 +283,9 @@ impl Fences for PostgresFences {
                 .bind(request.label)
                 .bind(nonce)
                 .bind(request.once.map(database::whole_microseconds))
-        };
-        let with_ttl = || {
-            take("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9, ttl => $10)")
                 .bind(request.ttl.map(database::whole_microseconds))
-        };
-        let row = match database::run_alone(&self.acquisitions, with_ttl).await {
-            Err(DatabaseError::NotMigrated(_)) => {
-                database::run_alone(&self.pool, || take(older_schema::TAKE)).await
-            }
-            row => row,
-        };
-        match row {
+        });
+        match row.await {
             // Another client has reserved the fence, or the lock has had a token before.
             Err(DatabaseError::LockedElsewhere(_)) => Ok(None),
             row => read_token(&row?),
@@ -308,20 +293,15 @@ impl Fences for PostgresFences {
     }
 
     async fn renew(&self, fence: &FenceName, token: &Token) -> Result<Option<Duration>, Error> {
-        let renew = |ttl: &str| {
-            let query = format!(
-                "select fencegate.renew($1, $2) as renewed, (extract(epoch from {ttl}) * 1000)::bigint as ttl_ms"
-            );
-            sqlx::query(AssertSqlSafe(query))
-                .bind(fence.as_str())
-                .bind(token.expose())
-        };
-        let row = match database::run_alone(&self.pool, || renew("fencegate.lease_ttl($1)")).await {
-            Err(DatabaseError::NotMigrated(_)) => {
-                database::run_alone(&self.pool, || renew(older_schema::LEASE_TTL)).await?
-            }
-            row => row?,
-        };
+        let row = database::run_alone(&self.pool, || {
+            sqlx::query(
+                "select fencegate.renew($1, $2) as renewed,
+                        (extract(epoch from fencegate.lease_ttl($1)) * 1000)::bigint as ttl_ms",
+            )
+            .bind(fence.as_str())
+            .bind(token.expose())
+        });
+        let row = row.await?;
         if !row.try_get::<bool, _>("renewed")? {
             return Err(Error::LeaseLost);
         }
@@ -361,11 +341,7 @@ impl Fences for PostgresFences {
                     .bind(outcome != Outcome::Succeeded)
                     .bind(outcome.exit_code())
             });
-            match row.await {
-                // An older schema has no history. The lease ends all the same.
-                Err(DatabaseError::NotMigrated(_)) => {}
-                row => return Ok(row?.try_get(0)?),
-            }
+            return Ok(row.await?.try_get(0)?);
         }
         let replacement = Replacement {
             fence: fence.to_string(),
@@ -406,9 +382,6 @@ impl Fences for PostgresFences {
             }
         };
         let row = match with_any_note().await {
-            Err(DatabaseError::NotMigrated(_)) => {
-                database::run_alone(&self.pool, || release(older_schema::FORCE_RELEASE)).await?
-            }
             Err(blocked @ DatabaseError::Conflict(_)) => {
                 let ended = database::one(&self.pool, || release(END_OWN_WRITERS)).await;
                 if !ended.is_ok_and(|row| row.try_get(0).unwrap_or(false)) {
@@ -445,7 +418,7 @@ impl Jobs for PostgresFences {
     }
 
     async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
-        schedule::end_run(self, fence, token, outcome).await
+        schedule::end_run(&self.pool, fence, token, outcome).await
     }
 
     async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error> {
@@ -520,15 +493,12 @@ impl FenceAdmin for PostgresFences {
         before: Option<i64>,
         limit: u32,
     ) -> Result<Vec<Holding>, Error> {
-        let history = older_schema::with_newer_columns(
-            "history",
-            "fence, number, service, label, granted_at, ended_at, outcome, exit_code, job, taken_over_at,
-             scheduled_for, forced_by, force_reason",
-        );
         let rows = database::rows(&self.pool, || {
-            sqlx::query(AssertSqlSafe(format!(
-                "select * from {history} where fence = $1 and number < $2 order by number desc limit $3"
-            )))
+            sqlx::query(
+                "select fence, number, service, label, granted_at, ended_at, outcome, exit_code, job,
+                        taken_over_at, scheduled_for, forced_by, force_reason
+                   from fencegate.history where fence = $1 and number < $2 order by number desc limit $3",
+            )
             .bind(fence.as_str())
             .bind(before.unwrap_or(i64::MAX))
             .bind(i64::from(limit))
@@ -537,32 +507,19 @@ impl FenceAdmin for PostgresFences {
     }
 
     async fn last_success(&self, fence: &FenceName) -> Result<Option<Duration>, Error> {
-        let age_of = |time: &str| {
-            let query = format!("select extract(epoch from clock_timestamp() - {time})::float8");
-            sqlx::query(AssertSqlSafe(query)).bind(fence.as_str())
-        };
-        let row = match database::one(&self.pool, || age_of("fencegate.last_success($1)")).await {
-            Err(DatabaseError::NotMigrated(_)) => {
-                database::one(&self.pool, || age_of(older_schema::LAST_SUCCESS)).await?
-            }
-            row => row?,
-        };
-        let seconds: Option<f64> = row.try_get(0)?;
+        let query = "select extract(epoch from clock_timestamp() - fencegate.last_success($1))::float8";
+        let row = database::one(&self.pool, || sqlx::query(query).bind(fence.as_str()));
+        let seconds: Option<f64> = row.await?.try_get(0)?;
         Ok(seconds.map(|seconds| Duration::from_secs_f64(seconds.max(0.0))))
     }
 
     async fn recent_times(&self, fence: &FenceName) -> Result<Vec<(ScheduledTime, TimeOutcome)>, Error> {
-        match listing::recent_times(&self.pool, &[fence.to_string()]).await {
-            Err(Error::Database(DatabaseError::NotMigrated(_))) => recent_times::read(self, fence).await,
-            times => Ok(times?.remove(fence.as_str()).unwrap_or_default()),
-        }
+        let mut times = listing::recent_times(&self.pool, &[fence.to_string()]).await?;
+        Ok(times.remove(fence.as_str()).unwrap_or_default())
     }
 
     async fn jobs(&self, filter: &NameFilter, limit: u32) -> Result<Option<Listing<JobStatus>>, Error> {
-        match listing::jobs(&self.pool, filter, limit).await {
-            Err(Error::Database(DatabaseError::NotMigrated(_))) => Ok(None),
-            jobs => jobs.map(Some),
-        }
+        listing::jobs(&self.pool, filter, limit).await.map(Some)
     }
 
     async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error> {
@@ -577,19 +534,17 @@ impl FenceAdmin for PostgresFences {
         listing::jobs_without_token(&self.pool, filter, limit).await
     }
 
-    async fn lost_protections(&self) -> Result<Option<Vec<LostProtection>>, Error> {
+    async fn lost_protections(&self) -> Result<Vec<LostProtection>, Error> {
         protections::lost(&self.pool).await
     }
 }
 
 /// Returns the query for the rows of [`read_fence`] that fulfil a condition.
 fn select_fences(condition: &str) -> String {
-    let columns = "name, number, held, service, label, granted_at, expires_at, reserved_until, scheduled_for";
     format!(
         "select name, number, held, service, label, granted_at, scheduled_for,
                 expires_at - clock_timestamp() as expires_in, reserved_until - clock_timestamp() as reserved_for
-           from {} where {condition}",
-        older_schema::with_newer_columns("fences", columns)
+           from fencegate.fences where {condition}"
     )
 }
 

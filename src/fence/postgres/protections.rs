@@ -1,10 +1,9 @@
 //! Lists of the protected tables.
 
-use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
+use sqlx::{Row, postgres::PgRow};
 
-use super::older_schema;
 use crate::{
-    database::{DatabaseError, postgres as database},
+    database::postgres as database,
     error::Error,
     fence::{LostProtection, ProtectedTable},
 };
@@ -19,13 +18,7 @@ const ALL_QUERY: &str = r#"
      order by 1"#;
 
 pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTable>, Error> {
-    let rows = match database::rows(pool, || sqlx::query(ALL_QUERY)).await {
-        Err(DatabaseError::NotMigrated(_)) => {
-            let query = || sqlx::query(AssertSqlSafe(older_schema::with_stored_names(ALL_QUERY)));
-            database::rows(pool, query).await?
-        }
-        rows => rows?,
-    };
+    let rows = database::rows(pool, || sqlx::query(ALL_QUERY)).await?;
     let table = |row: &PgRow| {
         Ok(ProtectedTable {
             table: row.try_get("table")?,
@@ -39,12 +32,7 @@ pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTab
     rows.iter().map(table).collect()
 }
 
-pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Option<Vec<LostProtection>>, Error> {
-    // A call that fails on an older schema would put an error into the log of Postgres every minute.
-    let function = || sqlx::query("select to_regproc('fencegate.lost_protections') is not null");
-    if !database::one(pool, function).await?.try_get::<bool, _>(0)? {
-        return Ok(None);
-    }
+pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Vec<LostProtection>, Error> {
     let query = || sqlx::query("select * from fencegate.lost_protections() order by protected_table");
     let lost = |row: &PgRow| {
         Ok(LostProtection {
@@ -55,5 +43,5 @@ pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Option<Vec<Lost
         })
     };
     let rows = database::rows(pool, query).await?;
-    rows.iter().map(lost).collect::<Result<_, _>>().map(Some)
+    rows.iter().map(lost).collect()
 }

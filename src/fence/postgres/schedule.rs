@@ -2,10 +2,10 @@
 
 use sqlx::{PgExecutor, PgTransaction, Row, postgres::PgRow};
 
-use super::{PostgresFences, older_schema, read_time, unexpected};
+use super::{read_time, unexpected};
 use crate::{
     database::{
-        DatabaseError, SqlState,
+        SqlState,
         postgres::{self as database, PrimaryPool},
     },
     error::Error,
@@ -34,12 +34,7 @@ pub(super) async fn run_state(
             .bind(run.time.to_string())
             .bind(run.backfill)
     });
-    match row.await {
-        Err(DatabaseError::NotMigrated(_)) if !run.backfill => {
-            Ok(older_schema::run_state(done_for(pool, fence).await?, run.time))
-        }
-        row => Ok(RunState::from_name(row?.try_get(0)?)?),
-    }
+    Ok(RunState::from_name(row.await?.try_get(0)?)?)
 }
 
 pub(super) async fn begin_run(
@@ -48,48 +43,36 @@ pub(super) async fn begin_run(
     token: &Token,
     run: RunRequest,
 ) -> Result<bool, Error> {
-    // Older schemas lack the last arguments.
-    let statement = match (run.backfill, run.exactly_once) {
-        (false, false) => "select fencegate.begin_run($1, $2, $3::timestamptz)",
-        (true, false) => "select fencegate.begin_run($1, $2, $3::timestamptz, backfill => true)",
-        (false, true) => "select fencegate.begin_run($1, $2, $3::timestamptz, exactly_once => true)",
-        (true, true) => "select fencegate.begin_run($1, $2, $3::timestamptz, true, exactly_once => true)",
-    };
+    let statement = "select fencegate.begin_run($1, $2, $3::timestamptz, backfill => $4, exactly_once => $5)";
     let row = database::run_alone(pool, || {
         sqlx::query(statement)
             .bind(fence.as_str())
             .bind(token.expose())
             .bind(run.time.to_string())
+            .bind(run.backfill)
+            .bind(run.exactly_once)
     });
     Ok(row.await?.try_get(0)?)
 }
 
 pub(super) async fn end_run(
-    fences: &PostgresFences,
+    pool: &PrimaryPool,
     fence: &FenceName,
     token: &Token,
     outcome: Outcome,
 ) -> Result<RunEnd, Error> {
-    let row = database::run_alone(&fences.pool, || {
+    let row = database::run_alone(pool, || {
         sqlx::query("select verdict, reason, lease from fencegate.end_run($1, $2, $3, $4)")
             .bind(fence.as_str())
             .bind(token.expose())
             .bind(outcome != Outcome::Succeeded)
             .bind(outcome.exit_code())
     });
-    let row = match row.await {
-        Err(DatabaseError::NotMigrated(_)) => {
-            return older_schema::end_run(fences, fence, token, outcome).await;
-        }
-        row => row?,
-    };
+    let row = row.await?;
     let has_succeeded = row.try_get::<&str, _>("verdict")? == "succeeded";
     let was_held = row.try_get::<&str, _>("lease")? == "released";
-    let mut verdict = Verdict::from_reason(row.try_get("reason")?)
+    let verdict = Verdict::from_reason(row.try_get("reason")?)
         .unwrap_or(Verdict::without_reason(has_succeeded, outcome));
-    if verdict == Verdict::LeaseLost && older_schema::was_released(fences, fence, token).await? {
-        verdict = Verdict::Returned;
-    }
     Ok(RunEnd { verdict, was_held })
 }
 

@@ -171,7 +171,7 @@ impl Locks {
             })
         });
         let has_begun = match self.fences.begin_run(fence, &grant.token, run).await {
-            // For example, the schema is too old for the options. No retry will follow, so release the lease.
+            // No retry will follow, so release the lease.
             Err(error) if !is_outage(&error) => {
                 let _ = self.release_as(fence, &grant.token, true).await;
                 return Err(error);

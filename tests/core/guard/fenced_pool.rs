@@ -149,24 +149,6 @@ async fn session_that_has_dropped_its_locks_writes_nothing_stale() {
 }
 
 #[tokio::test]
-async fn pool_on_an_older_schema_replaces_a_session_that_has_dropped_its_locks() {
-    let backend = Backend::postgres().await;
-    let mut session = backend.session().await;
-    // As in 0.1.4, `enter_session` only takes the lock.
-    let downgrade = "
-        create or replace function fencegate.register_session(fence text, token text, backend_start timestamptz)
-            returns void return pg_advisory_lock_shared(fencegate.token_lock(fencegate.token_hash(token)));
-        alter table fencegate.fenced_session rename to unused";
-    session.must(downgrade).await;
-    let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
-    let pool = PgPoolOptions::new().max_connections(1).connect_lazy(&backend.url);
-    let db = lease.pool(&pool.unwrap()).await.unwrap();
-    db.execute("discard all").await.unwrap();
-    let is_guarded = sqlx::query_scalar::<_, bool>("select fencegate.is_guarded('f')");
-    assert!(is_guarded.fetch_one(&db).await.unwrap());
-}
-
-#[tokio::test]
 async fn role_with_one_connection_can_use_both_pools() {
     let (backend, _, lease) = holder().await;
     let mut session = backend.session().await;

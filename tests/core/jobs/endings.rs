@@ -10,9 +10,7 @@ use sqlx::{
 };
 
 use super::{HOUR, backends, endings};
-use crate::support::{
-    Backend, Postgres, Session, backend::name, baseline::V0_1_6, eventually::CONDITION_TIMEOUT,
-};
+use crate::support::{Backend, Postgres, Session, backend::name, eventually::CONDITION_TIMEOUT};
 
 const BILL: &str = "insert into bill values (5)";
 const BILLS: &str = "select count(*) from bill";
@@ -148,10 +146,8 @@ async fn postgres_finds_the_open_write_of_once() {
 
 #[tokio::test]
 async fn success_of_once_is_repeated() {
-    let (older, _) = V0_1_6.restore().await;
-    let on_older_schema = fencegate::connect(older.url().as_str(), None).await.unwrap();
     let [sqlite, postgres] = backends().await;
-    for locks in [&sqlite.locks, &postgres.locks, &on_older_schema] {
+    for locks in [&sqlite.locks, &postgres.locks] {
         let lease = locks
             .acquire_once("periodic", HOUR, AcquireOptions::default())
             .await

@@ -103,18 +103,3 @@ async fn client_sees_the_tables_of_the_fences_that_it_may_read() {
         until_lost(&gateway.client().with_credential(clients.key(name)), tables).await;
     }
 }
-
-#[tokio::test]
-async fn older_schema_is_not_checked_and_still_lists_its_tables() {
-    let backend = Backend::postgres().await;
-    let older = format!(
-        "{TABLES}; drop function fencegate.lost_protections cascade;
-                         alter function fencegate.protections rename to unknown"
-    );
-    backend.session().await.must(&older).await;
-    let fences = backend.locks.fences();
-    assert_eq!(fences.lost_protections().await.unwrap(), None);
-    let tables = fences.protected_tables().await.unwrap();
-    let modes = Vec::from_iter(tables.iter().map(|table| &table.mode));
-    assert_eq!(modes, ["NOT PROTECTED", "enforce"]);
-}

@@ -208,7 +208,7 @@ impl AcquireCommand {
 /// Returns the times whose success a forced release is going to forget: see `sql/leases/force_release.sql`.
 /// The warning of that function does not pass through a gateway, and SQLite has none.
 async fn times_to_forget(backend: &Backend, fence: &FenceName, has_lease: bool) -> Vec<String> {
-    // A missing right or an older server must not keep an operator from freeing the fence.
+    // A missing right must not keep an operator from freeing the fence.
     let latest = backend.history(fence, 1).await.unwrap_or_default().pop();
     if has_lease && latest.is_some_and(|lease| lease.scheduled_for.is_some()) {
         return Vec::new();

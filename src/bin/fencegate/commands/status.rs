@@ -33,7 +33,7 @@ use crate::{
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REJECTIONS: u32 = 10;
-const NO_JOB_LIST: &str = "not shown: that needs Postgres, with the schema and gateway of 0.1.6 or later";
+const NO_JOB_LIST: &str = "not shown: that needs Postgres";
 const NO_TOKEN_NOTE: &str =
     "tables in optional mode may accept their stale writes: see docs/unchanged-job.md";
 const GATEWAY_TABLES_NOTE: &str =
@@ -112,11 +112,8 @@ impl StatusReport {
     /// if there are that many.
     async fn read_all(&self, backend: &Backend) -> anyhow::Result<Overview> {
         let limit = self.limit.saturating_add(1);
-        let overview = backend.overview("", limit).await?;
-        let is_cut_short = |found: &Overview| limit > PAGE_SIZE && found.fences.len() == PAGE_SIZE as usize;
-        let lacks_fences = overview.as_ref().is_none_or(is_cut_short);
-        let mut overview = overview.unwrap_or_default();
-        if lacks_fences {
+        let mut overview = backend.overview("", limit).await?;
+        if limit > PAGE_SIZE && overview.fences.len() == PAGE_SIZE as usize {
             let mut fences = backend.fences("", false, usize::MAX).await?;
             fences.sort_by_cached_key(|fence| {
                 let has_waiters = fence.waiting.unwrap_or(0) > 0;
@@ -193,7 +190,7 @@ impl StatusReport {
 /// Returns the overview of one fence, which it lists even if it is free.
 async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<Overview> {
     let name = fence.as_str();
-    let mut overview = backend.overview(name, PAGE_SIZE).await?.unwrap_or_default();
+    let mut overview = backend.overview(name, PAGE_SIZE).await?;
     overview.troubles.retain(|trouble| trouble.fence == name);
     overview.jobs_without_token.retain(|job| job == name);
     if let Some(jobs) = &mut overview.jobs {

@@ -19,6 +19,7 @@ use crate::database::{
         pool_connector::MAX_LOGIN_AGE,
         pooler,
         primary_search::SEARCH_PAUSE,
+        revision::require_revision,
         session_setup::is_read_only,
         sqlx_gaps::encryption_fallback,
         timeouts::{PING_TIMEOUT, within},
@@ -65,14 +66,22 @@ impl PrimaryPool {
             let begun = Instant::now();
             let mut connection = self.any_connection().await?;
             self.has_logged_in.store(true, Ordering::Relaxed);
-            if let Err(error) = self.check_sharing(&mut connection).await {
-                connection.close_on_drop();
-                // The server may have restarted, or the password may have changed, since it was opened.
-                if retries == 0 || !(is_dead_connection(&error) || is_login_rejected(&error)) {
-                    return Err(error.into());
+            let revision = match self.check_sharing(&mut connection).await {
+                Ok(()) => self.revision_to_check(&mut connection).await,
+                Err(error) => Err(error),
+            };
+            match revision {
+                Ok(Some(revision)) => require_revision(revision)?,
+                Ok(None) => {}
+                Err(error) => {
+                    connection.close_on_drop();
+                    // The server may have restarted, or the password may have changed, since it was opened.
+                    if retries == 0 || !(is_dead_connection(&error) || is_login_rejected(&error)) {
+                        return Err(error.into());
+                    }
+                    retries -= 1;
+                    continue;
                 }
-                retries -= 1;
-                continue;
             }
             if let Err(error) = self.check_small_limit(&mut connection).await
                 && !is_usable_after(&error)

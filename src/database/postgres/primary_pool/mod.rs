@@ -7,6 +7,7 @@
 mod checkout;
 mod connection_limit;
 mod login_errors;
+mod schema_check;
 
 use std::{
     collections::HashSet,
@@ -63,6 +64,8 @@ pub struct PrimaryPool {
     is_limit_warning_due: Arc<AtomicBool>,
     /// See [`Self::until_starved`].
     starved: Arc<Notify>,
+    /// See [`Self::for_current_schema`].
+    needs_current_schema: bool,
 }
 
 /// Size of a connection pool.
@@ -497,6 +500,7 @@ impl From<PgPool> for PrimaryPool {
             _close_idle: None,
             is_limit_warning_due: Arc::default(),
             starved: Arc::default(),
+            needs_current_schema: false,
         }
     }
 }

@@ -84,12 +84,12 @@ pub async fn check(report: &mut Report, client: &Client) {
 /// check.
 async fn check_protections(report: &mut Report, client: &Client, health: &GatewayHealth) {
     let cause = match health.servers.first() {
-        None => "this client has no rights, or the gateway is older than 0.1.6".to_owned(),
+        None => "this client has no rights".to_owned(),
         Some(database) if database.name != "postgres" || database.problem.is_some() => return,
         // No fence has a slash in its name, so the other lists are empty.
         Some(_) => match client.overview("/", 1).await {
             Ok(overview) => {
-                for lost in overview.unwrap_or_default().lost_protections {
+                for lost in overview.lost_protections {
                     let protect = lost_protections::protect_statement(&lost.remedy);
                     lost_protections::report(report, &lost.table, &lost.problem, &protect);
                 }

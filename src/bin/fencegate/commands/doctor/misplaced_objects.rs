@@ -39,7 +39,7 @@ pub async fn check(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()
                 Warning,
                 format!("the {object} is yours, but is in fencegate's schema"),
             )
-            .why("gateways serve nothing from there, and `uninstall` of version 0.1.4 or older would drop it")
+            .why("gateways serve nothing from there")
             .remedy(format!("alter {object} set schema public"));
     }
     Ok(())

@@ -20,7 +20,7 @@ use fencegate::{
 };
 use serde_json::json;
 use sqlx::{
-    PgConnection, Postgres, Row, Transaction,
+    Postgres, Row, Transaction,
     postgres::{PgArguments, PgDatabaseError, PgRow, types::Oid},
     query::Query,
 };
@@ -148,13 +148,8 @@ impl ProtectCommand {
         let written_column = self.fence_column.as_ref().or(self.column.as_ref());
         let column = written_column.map(unquote);
         let prefix = self.fence_prefix.as_deref().unwrap_or_default();
-        // Leave out an empty prefix, so that the call also works on an older schema, before `migrate`.
-        let call = match prefix {
-            "" => "select fencegate.protect($1::oid, $2, $3::name, $4, $5)",
-            _ => "select fencegate.protect($1::oid, $2, $3::name, $4, $5, $6)",
-        };
         let protect = |table| {
-            sqlx::query(call)
+            sqlx::query("select fencegate.protect($1::oid, $2, $3::name, $4, $5, $6)")
                 .bind(table)
                 .bind(fence)
                 .bind(column.as_deref())
@@ -163,10 +158,7 @@ impl ProtectCommand {
                 .bind(prefix)
         };
         let pool = self.shared.connect()?;
-        let mut transaction = self.shared.begin(&pool).await?;
-        if self.mode == ProtectionMode::Optional {
-            require_optional_mode(&mut transaction).await?;
-        }
+        let transaction = self.shared.begin(&pool).await?;
         let table = self.table.as_deref().context("no table")?;
         let (table, protected_by) = execute(transaction, table, protect).await?;
         let source = describe_source(
@@ -284,7 +276,7 @@ impl SharedArgs {
         if url.starts_with("sqlite:") {
             bail!("only tables in Postgres can be protected, and the database is SQLite");
         }
-        Ok(postgres::connect(&url, &postgres::PoolSize::default())?)
+        Ok(postgres::connect(&url, &postgres::PoolSize::default())?.for_current_schema())
     }
 
     /// Begins a transaction with the lock timeout. Fails if the role may not use fencegate.
@@ -300,16 +292,6 @@ impl SharedArgs {
             bail!(error);
         }
         Ok(transaction)
-    }
-}
-
-/// Fails on the schema of an earlier release, whose own error would say that there is no such mode.
-async fn require_optional_mode(connection: &mut PgConnection) -> anyhow::Result<()> {
-    let query = sqlx::query_scalar::<_, bool>("select to_regproc('fencegate.check_tokens') is not null");
-    if query.fetch_one(connection).await.map_err(explain)? {
-        Ok(())
-    } else {
-        Err(DatabaseError::NotMigrated("the schema lacks optional mode".into()).into())
     }
 }
 

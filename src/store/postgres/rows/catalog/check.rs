@@ -70,8 +70,8 @@ impl Catalog {
         Ok(findings)
     }
 
-    /// Finds fences and prefixes that look like patterns. Returns no findings if the query fails, as with an
-    /// older schema, because a hint must not stop the gateway.
+    /// Finds fences and prefixes that look like patterns. Returns no findings if the query fails, because a
+    /// hint must not stop the gateway.
     async fn find_patterns(&self, fences_and_prefixes: &[String]) -> Vec<ServedFinding> {
         if fences_and_prefixes.is_empty() {
             return Vec::new();

@@ -70,7 +70,5 @@ select (select json_agg(json) from description) as descriptions,
                   and (zone = 'WET' or exists (
                            select from generate_series(0, 11) month, make_interval(months => month) later
                             where timezone(zone, now() + later) <> timezone('UTC', now() + later))))
-       ) as locale,
-       -- Fails if the schema is older than the statements of rows.
-       'fencegate.reject_request'::regproc is not null
+       ) as locale
   from chosen

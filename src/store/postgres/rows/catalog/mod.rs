@@ -8,7 +8,7 @@ mod table;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, LazyLock, OnceLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -24,8 +24,7 @@ pub(super) use self::{
 };
 use super::types::Types;
 use crate::{
-    database::{DatabaseError, postgres as database},
-    fence::postgres::older_schema,
+    database::postgres as database,
     store::{
         Function, RowError, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, Table,
         postgres::request::request_session::TimeSettings,
@@ -41,7 +40,6 @@ const TABLE_QUERY: &str = concat!(
     include_str!("session_changes.sql"),
     include_str!("context.sql")
 );
-static OLDER_TABLE_QUERY: LazyLock<String> = LazyLock::new(|| older_schema::with_stored_names(TABLE_QUERY));
 const FUNCTION_QUERY: &str = concat!(
     include_str!("function.sql"),
     include_str!("session_changes.sql"),
@@ -200,13 +198,8 @@ impl Catalog {
         let others = self.writable.get().into_iter().flatten();
         let others = others.filter(|other| other.name != table.name);
         let others: Vec<_> = others.map(|other| other.sql_name.as_str()).collect();
-        let query = |text: &'static str| self.query(text, &table.sql_name).bind(&others);
-        let described = match self.describe(|| query(TABLE_QUERY)).await {
-            Err(StoreError::Database(DatabaseError::NotMigrated(_))) => {
-                self.describe(|| query(&OLDER_TABLE_QUERY)).await
-            }
-            described => described,
-        };
+        let query = || self.query(TABLE_QUERY, &table.sql_name).bind(&others);
+        let described = self.describe(query).await;
         let definition = described.and_then(|(found, types)| Ok(TableDefinition::new(table, found, types)?));
         if let Ok(definition) = &definition {
             self.column_types.lock().record(&table.name, definition);
