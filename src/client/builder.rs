@@ -107,7 +107,7 @@ impl ClientBuilder {
     /// read, or if the token or a certificate is invalid.
     pub fn build(self) -> Result<Client, ClientError> {
         let gateways = Gateways::parse(&self.url)?;
-        // Redirects are followed by `request.rs`, which checks where a token would go.
+        // Follow no redirect, because the token would go along.
         let mut http = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .redirect(Policy::none())

@@ -47,17 +47,6 @@ pub enum ClientError {
         /// Why there was no response.
         detail: String,
     },
-    /// The gateway redirected the request, and the client does not follow
-    /// [that redirect](crate::client#redirects). The request was not executed.
-    #[error("the gateway at {gateway} redirects to {location}, which is not followed: {detail}")]
-    Redirect {
-        /// The scheme, host and port of the gateway that redirected.
-        gateway: String,
-        /// The scheme, host and port that it redirected to.
-        location: String,
-        /// Why the client does not follow the redirect, and what to do.
-        detail: String,
-    },
     /// The gateway responded with an error. [`ProblemDetails::name`] tells which one.
     #[error("{} ({})", .0.detail, .0.name())]
     Problem(Box<ProblemDetails>),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use url::Url;
 
-use super::{ClientError, redirect};
+use super::ClientError;
 use crate::server_url::split_login;
 
 pub(super) struct Gateways {
@@ -84,16 +84,12 @@ impl Gateways {
     pub(super) fn name(&self, url: &Url) -> String {
         let serves = |gateway: &&String| url.as_str().starts_with(&format!("{gateway}/"));
         let gateway = self.urls.iter().find(serves).cloned();
-        gateway.unwrap_or_else(|| redirect::origin(url))
+        gateway.unwrap_or_else(|| origin(url))
     }
 
     /// Adds the proxy that a request for this URL goes through to the cause of its failure.
     pub(super) fn with_proxy(&self, url: &Url, cause: String) -> String {
-        let proxy = || {
-            self.proxies
-                .as_ref()?
-                .intercept(&redirect::origin(url).parse().ok()?)
-        };
+        let proxy = || self.proxies.as_ref()?.intercept(&origin(url).parse().ok()?);
         match proxy() {
             Some(proxy) => format!("{cause}, on the way through the proxy {}", describe_proxy(&proxy)),
             None => cause,
@@ -170,4 +166,9 @@ fn is_loopback(url: &Url) -> bool {
         Some(url::Host::Domain(name)) => name == "localhost",
         None => false,
     }
+}
+
+/// Returns the scheme, host and port of a URL. The rest of the URL may contain secrets.
+fn origin(url: &Url) -> String {
+    url.origin().ascii_serialization()
 }

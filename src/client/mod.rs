@@ -25,8 +25,7 @@
 //!   and `store-unavailable` or `lock-service-unavailable` while a server is down.
 //! - [`ClientError::Credentials`] if the client cannot get its bearer token.
 //! - [`ClientError::Request`] if an argument cannot be sent.
-//! - [`ClientError::Redirect`] if the response is a redirect that the client does not follow.
-//! - [`ClientError::Unexpected`] if the client cannot parse the response.
+//! - [`ClientError::Unexpected`] if the client cannot parse the response, or if it is a redirect.
 //!
 //! # Cancel safety
 //!
@@ -47,12 +46,6 @@
 //!
 //! The client does not retry a write without a key. Nor does it retry a forced release, because a second one
 //! could end the next holder's lease.
-//!
-//! # Redirects
-//!
-//! With ZooKeeper, gateways up to version 0.1.4 redirect a renewal to the gateway that granted the lease. The
-//! client follows these redirects with the token and the credentials, but never from https to http. It
-//! follows no redirect to another resource than the same lease.
 
 mod bearer_token;
 mod builder;
@@ -67,8 +60,6 @@ mod pagination;
 #[doc(hidden)]
 pub mod path;
 mod records;
-#[doc(hidden)]
-pub mod redirect;
 mod rejections;
 mod request;
 mod row_list;

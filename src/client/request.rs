@@ -1,4 +1,4 @@
-//! Requests: sending, retries, redirects, errors.
+//! Requests: sending, retries, errors.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -8,7 +8,7 @@ use std::{
 use reqwest::{Method, RequestBuilder, StatusCode, header};
 use serde::de::DeserializeOwned;
 
-use super::{Client, ClientError, ProblemDetails, error::describe, redirect};
+use super::{Client, ClientError, ProblemDetails, error::describe};
 use crate::{clock::Moment, http_api::SENT_PATH, retry::Backoff, store::Condition, token::Token};
 
 /// Timeout of a request, in addition to the time that an acquisition waits.
@@ -154,30 +154,16 @@ impl Client {
 
     async fn send_to_current(&self, mut request: reqwest::Request) -> Result<GatewayResponse, ClientError> {
         let attempt = self.gateways.route(request.url_mut());
-        let answer = self.follow_redirects(request).await;
+        let url = request.url().clone();
+        let answer = self.execute(request).await.and_then(|(status, headers, body)| {
+            if status.is_success() {
+                Ok(GatewayResponse { headers, body })
+            } else {
+                Err(self.refusal(&url, status, &headers, &body))
+            }
+        });
         attempt.end(answer.as_ref().err());
         answer
-    }
-
-    /// Sends a request, follows the redirects of a lease request, and reads the whole response. The request's
-    /// timeout covers all these steps.
-    async fn follow_redirects(&self, mut request: reqwest::Request) -> Result<GatewayResponse, ClientError> {
-        let deadline = Moment::now() + request.timeout().copied().unwrap_or(REQUEST_TIMEOUT);
-        let mut redirects = 0;
-        loop {
-            let (url, repeated) = (request.url().clone(), request.try_clone());
-            let (status, headers, body) = self.execute(request).await?;
-            if status.is_success() {
-                return Ok(GatewayResponse { headers, body });
-            }
-            request = match repeated {
-                Some(request) if status == StatusCode::TEMPORARY_REDIRECT => request,
-                _ => return Err(self.refusal(&url, status, &headers, &body)),
-            };
-            redirects += 1;
-            *request.url_mut() = redirect::target(&url, &headers, redirects)?;
-            *request.timeout_mut() = Some(deadline.remaining());
-        }
     }
 
     /// Returns the header `Authorization` with the current credential, if the client has one.

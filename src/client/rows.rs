@@ -403,9 +403,7 @@ impl ReturningClient<'_> {
             Ok(answer)
         } else {
             Err(ClientError::Unexpected(
-                "the write succeeded, but returned no row: the client needs the right read, and the gateway \
-             must be 0.1.4 or newer"
-                    .into(),
+                "the write succeeded, but returned no row: the client needs the right read".into(),
             ))
         }
     }

@@ -109,16 +109,6 @@ pub enum Error {
         /// What is wrong, and what to write instead.
         detail: String,
     },
-    /// This error is no longer returned. Up to version 0.1.4, only the process that acquired a lock in
-    /// ZooKeeper could renew it.
-    #[error("another process acquired the lease, and only that process can renew it{}", match gateway {
-        Some(gateway) => format!(": send the request to {gateway}"),
-        None => String::new(),
-    })]
-    LeaseElsewhere {
-        /// URL of that process's gateway, if it advertises one.
-        gateway: Option<String>,
-    },
     /// The lock was acquired by a program that does not use fencegate, so fencegate does not release it.
     #[error("the lock of {0} was acquired without fencegate: release it with the program that holds it")]
     ExternalLock(FenceName),

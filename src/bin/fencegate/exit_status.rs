@@ -140,7 +140,6 @@ mod tests {
     #[test]
     fn problems_have_the_status_of_the_same_error_without_a_gateway() {
         for (name, status, retryable, expected) in [
-            ("lease-elsewhere", 421, true, ExitStatus::Unavailable),
             ("lock-held", 409, true, ExitStatus::Held),
             ("token-stale", 412, false, ExitStatus::Refused),
             ("token-not-renewed", 412, true, ExitStatus::Refused),

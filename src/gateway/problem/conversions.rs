@@ -69,7 +69,6 @@ impl From<Error> for ApiError {
                  write. The holders of leases can still write, unless the database is restarted",
             )
             .cause(detail),
-            Error::LeaseElsewhere { .. } => Self::new(LEASE_ELSEWHERE, detail),
             Error::ExternalLock(fence) => Self::new(LOCK_EXTERNAL, detail).fence(&fence),
             Error::ExternalLockNotHeld { fence, number } => {
                 let mut error = Self::new(TOKEN_STALE, detail).fence(&fence);

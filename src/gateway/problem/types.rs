@@ -35,7 +35,6 @@ problem_types! {
     TOKEN_STALE, PRECONDITION_FAILED, false, "token-stale", "The fencing token is stale";
     TOKEN_NOT_RENEWED, CONFLICT, true, "token-not-renewed", "The lease was not renewed since the database restarted";
     LEASE_LOST, PRECONDITION_FAILED, false, "lease-lost", "The lease is over";
-    LEASE_ELSEWHERE, MISDIRECTED_REQUEST, true, "lease-elsewhere", "Another gateway renews this lease";
     LOCK_HELD, CONFLICT, true, "lock-held", "Another client holds the lock";
     LOCK_EXTERNAL, CONFLICT, false, "lock-external", "Another program or lock service granted the lock";
     LOCK_SERVICE_UNAVAILABLE, SERVICE_UNAVAILABLE, true, "lock-service-unavailable", "The lock service is unavailable";

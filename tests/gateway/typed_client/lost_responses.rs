@@ -133,34 +133,29 @@ async fn unreachable_gateway_is_retried_and_named() {
 
 #[tokio::test]
 async fn answers_of_other_servers_are_recognised() {
-    for (answer, is_redirect) in [
-        (
-            "307 Temporary Redirect\r\nlocation: http://127.0.0.1:1/elsewhere\r\ncontent-length: 0\r\n\r\n",
-            true,
-        ),
-        ("404 Not Found\r\ncontent-length: 4\r\n\r\n<p/>", false),
-        ("200 OK\r\ncontent-length: 2\r\n\r\n{}", false),
-        (
-            "201 Created\r\ncontent-length: 48\r\n\r\n{\"token\":\"1-x\",\"ttl\":\"10s\",\"expires_in_ms\":10000}",
-            false,
-        ),
+    let gateway = sqlite_gateway(|_| ()).await;
+    // A client that followed this redirect would get the lease.
+    let location = format!("http://127.0.0.1:{}/v1/fences/a/lease", gateway.port);
+    let redirect = format!("307 Temporary Redirect\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
+    for answer in [
+        &redirect,
+        "404 Not Found\r\ncontent-length: 4\r\n\r\n<p/>",
+        "200 OK\r\ncontent-length: 2\r\n\r\n{}",
+        "201 Created\r\ncontent-length: 48\r\n\r\n{\"token\":\"1-x\",\"ttl\":\"10s\",\"expires_in_ms\":10000}",
     ] {
+        let response = format!("HTTP/1.1 {answer}");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let _ = stream.read(&mut [0; 4096]).await;
-                let _ = stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await;
+                let _ = stream.write_all(response.as_bytes()).await;
             }
         });
         let error = client(port)
             .acquire_grant(&fence("a"), &once(LONG_TTL))
             .await
             .unwrap_err();
-        let is_recognised = match is_redirect {
-            true => matches!(error, ClientError::Redirect { .. }),
-            false => matches!(error, ClientError::Unexpected(_)),
-        };
-        assert!(is_recognised, "{answer}: {error}");
+        assert!(matches!(error, ClientError::Unexpected(_)), "{answer}: {error}");
     }
 }

@@ -5,7 +5,6 @@ mod credentials;
 mod gateways;
 mod leases;
 mod lost_responses;
-mod redirect_targets;
 mod requests;
 mod rows;
 

@@ -20,9 +20,9 @@ async fn own_client_passes() {
     let client = "sh -c 'exec >/dev/null; (sleep 1; fencegate status) &
         fencegate run $FENCE --ttl ${TTL}s ${ONCE_FOR:+--once-for $ONCE_FOR} -- sh write.sh'";
     // The tool allows a quarter of the TTL to stop the work, and a renewal has a third of it.
-    let output = terminal.run(&format!("TTL=4 REDIRECTS=1 {TOOL} $FENCEGATE_GATEWAY {client}"));
+    let output = terminal.run(&format!("TTL=4 {TOOL} $FENCEGATE_GATEWAY {client}"));
     let passed = output.lines().filter(|line| line.starts_with("passed"));
-    assert_eq!(passed.count(), 11, "{output}");
+    assert_eq!(passed.count(), 10, "{output}");
 }
 
 /// Returns the tool's report on a client in the folder `test_http_client`, which has to break a rule.
@@ -40,7 +40,6 @@ async fn report_on(client: &str, ttl: u32) -> String {
 async fn naive_client_fails() {
     let report = report_on("naive_client.py", 2).await;
     assert_eq!(report.matches("FAILED").count(), 10, "{report}");
-    assert!(!report.contains("(307)"), "redirects are optional: {report}");
     assert!(report.contains("The longest stall of this process"), "{report}");
     assert!(report.contains(r#""status":201"#), "no log: {report}");
 }
