@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 84;
+    revision constant int := 85;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1321,7 +1321,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 84$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 85$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -6451,7 +6451,7 @@ $file$;
 -- sql/rows/stored_answer.sql
 execute $file$
 -- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is
--- still running. Call it at read committed. Commit if it returns a row, and otherwise roll back.
+-- still running. Call it at read committed. Commit if it returns a row.
 create or replace function fencegate.stored_answer(
     key bytea, out fingerprint bytea, out versions bigint[], out existed boolean[], out inserted_keys text[],
     out body text
@@ -6463,9 +6463,6 @@ begin
     lock table fencegate.idempotency_key in row exclusive mode;
     set local lock_timeout = '300ms';
     perform pg_advisory_xact_lock_shared(fencegate.token_lock(key));
-    -- Up to 0.1.6, a gateway claims a key by inserting it. Only another insert waits for that.
-    insert into fencegate.idempotency_key (scope, fingerprint, expires_at)
-    values (key, key, '-infinity') on conflict do nothing;
     return query select k.fingerprint, k.versions, k.existed, k.inserted_keys, k.body
                    from fencegate.idempotency_key k where k.scope = key and k.expires_at > clock_timestamp();
     if found then

@@ -1,5 +1,5 @@
 -- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is
--- still running. Call it at read committed. Commit if it returns a row, and otherwise roll back.
+-- still running. Call it at read committed. Commit if it returns a row.
 create or replace function fencegate.stored_answer(
     key bytea, out fingerprint bytea, out versions bigint[], out existed boolean[], out inserted_keys text[],
     out body text
@@ -11,9 +11,6 @@ begin
     lock table fencegate.idempotency_key in row exclusive mode;
     set local lock_timeout = '300ms';
     perform pg_advisory_xact_lock_shared(fencegate.token_lock(key));
-    -- Up to 0.1.6, a gateway claims a key by inserting it. Only another insert waits for that.
-    insert into fencegate.idempotency_key (scope, fingerprint, expires_at)
-    values (key, key, '-infinity') on conflict do nothing;
     return query select k.fingerprint, k.versions, k.existed, k.inserted_keys, k.body
                    from fencegate.idempotency_key k where k.scope = key and k.expires_at > clock_timestamp();
     if found then

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::{
-    AcquireOptions, Error, Nonce, Token,
-    internal::fence::{TakeCondition, TakeRequest},
-};
+use fencegate::{AcquireOptions, Error, Nonce, Token};
 use sha2::{Digest, Sha256};
 
 use crate::support::{
@@ -313,28 +310,7 @@ async fn other_client_cannot_compute_the_token() {
 }
 
 #[tokio::test]
-async fn token_of_an_older_gateway_is_kept() {
-    let (backend, mut client) = backend().await;
-    let (fences, f, number) = (backend.locks.fences(), name("f"), client.lock("f").await);
-    let request = TakeRequest {
-        fence: &f,
-        before: &fences.state(&f).await.unwrap(),
-        condition: TakeCondition::Above(number),
-        nonce: &derived_nonce(number, "alice", ""),
-        service: "etcd",
-        label: &format!("external lock {number} of alice"),
-        once: None,
-        ttl: None,
-    };
-    let older = fences.take(&request).await.unwrap().unwrap();
-    assert_eq!(
-        backend.locks.take_external(&f, number, "alice").await.unwrap(),
-        older
-    );
-}
-
-#[tokio::test]
-async fn lease_with_the_nonce_of_an_older_gateway_is_not_given_to_the_holder() {
+async fn lease_with_a_guessed_nonce_is_not_given_to_the_holder() {
     let (backend, mut client) = backend().await;
     let number = client.lock("f").await;
     let without_etcd = Backend::open(&backend.url, None, LONG_TTL).await;

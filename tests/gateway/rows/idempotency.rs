@@ -19,7 +19,6 @@ use crate::{
 on_both_paths! {
     retry_gets_the_first_answer_whatever_has_changed
     request_writes_once_until_its_key_expires
-    request_of_an_older_gateway_is_not_written_again
     new_key_waits_for_an_upgrade
     replay_waits_for_the_standby
     takeover_refuses_a_waiting_write
@@ -139,32 +138,6 @@ async fn request_writes_once_until_its_key_expires(triggers: &str) {
         assert_eq!(served.sql.text("select count(*) - 1 from invoice").await, writes);
         let expire = "update fencegate.idempotency_key set expires_at = now()";
         served.sql.must(expire).await;
-    }
-}
-
-/// Up to 0.1.6, a gateway inserts the key before it writes, and takes no advisory lock.
-async fn request_of_an_older_gateway_is_not_written_again(triggers: &str) {
-    let mut served = ServedTables::invoices(triggers).await;
-    let token = served.client.acquire("billing").await;
-    let mut older = served.backend.session().await;
-    // With its own id, the retry fails for the row. Without one, only the key stops it.
-    for body in [r#"{"id": 1}"#, "{}", "[{}]"] {
-        let line = format!("POST tables/invoice {body}");
-        let first = request(&served, &token, body, &line).await;
-        let rows = served.rows("invoice").await;
-        let undo_commit = "
-            begin; create temporary table keys as table fencegate.idempotency_key;
-            create temporary table invoices as table invoice;
-            delete from fencegate.idempotency_key; delete from invoice; commit;
-            begin; insert into fencegate.idempotency_key table keys; insert into invoice table invoices";
-        older.must(undo_commit).await;
-        let stale = request(&served, &format!("9{token}"), body, &line).await;
-        stale.problem(409, "idempotency-key-in-flight");
-        let retry = tokio::spawn(request(&served, &token, body, &line).into_future());
-        served.sql.until(ONE_WAITS).await;
-        older.must("drop table keys, invoices; commit").await;
-        assert_replayed(&first, &retry.await.unwrap());
-        assert_eq!(served.rows("invoice").await, rows);
     }
 }
 

@@ -3,8 +3,6 @@
 //! A request claims its key before any of the user's SQL runs, and inserts it with its answer at the end. If
 //! the write is a single statement, both steps are part of it. A retry fails at the claim, and only a request
 //! that has failed looks for a stored answer.
-//!
-//! The table's primary key lets only one request commit, even beside an older gateway that makes no claim.
 
 use std::borrow::Cow;
 
