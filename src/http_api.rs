@@ -13,7 +13,6 @@ use crate::{
     error::LockHolder,
     fence::{Fence, Holding, ScheduledTime, recent_times::TimeOutcome, rejections::StoredRejection},
     lease::DescribedFence,
-    lock::LockStatus,
     store::{Operation, RecordInfo, Version, WriteResult},
 };
 
@@ -235,7 +234,6 @@ pub enum RowOperationKind {
     Put,
     Patch,
     Delete,
-    #[serde(alias = "post")]
     Insert,
 }
 
@@ -592,22 +590,6 @@ impl From<&LockHolder> for HolderInfo {
             expires_in_ms: holder.expires_in.map(milliseconds),
             external: holder.is_external,
         }
-    }
-}
-
-impl FenceStatus {
-    /// Combines a fence with the state of its lock, which is `None` if the lock service did not answer.
-    /// It remains for released programs. The gateway converts the result of `Locks::describe_fence` instead.
-    pub fn new(mut fence: Fence, lock: Option<LockStatus>) -> Self {
-        let has_token = fence.is_held || fence.expires_in.is_some();
-        if let Some(lock) = &lock {
-            fence.update_lock(lock.holder.as_ref(), lock.waiting);
-        }
-        Self::from(DescribedFence {
-            holder_lacks_token: fence.is_held && !has_token,
-            fence,
-            lock,
-        })
     }
 }
 

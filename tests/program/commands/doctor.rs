@@ -578,7 +578,7 @@ async fn broken_protections_are_found() {
         .await;
     let outdated = "public.entry has a new partition";
     check(&terminal, "", HEALTHY_STATUS, [("note", outdated)]);
-    terminal.run("fencegate protect entry --column ledger");
+    terminal.run("fencegate protect entry --fence-column ledger");
     session
         .must(
             "create table entry_2 (like entry); select fencegate.protect('entry_2', mode => 'optional');
@@ -586,7 +586,7 @@ async fn broken_protections_are_found() {
         )
         .await;
     assert!(terminal.run("fencegate doctor").contains(outdated));
-    terminal.run("fencegate protect entry --column ledger");
+    terminal.run("fencegate protect entry --fence-column ledger");
     assert!(!terminal.run("fencegate doctor").contains("public.entry"));
     session.must("alter table entry rename ledger to book").await;
     let lost = "the column \"ledger\" of public.entry, which named the fence of each row, is gone";
@@ -594,7 +594,7 @@ async fn broken_protections_are_found() {
     session.must("alter table entry add ledger text").await;
     check(&terminal, "", DOWN_STATUS, [("down", lost)]);
 
-    terminal.run("fencegate protect entry --column ledger");
+    terminal.run("fencegate protect entry --fence-column ledger");
     session
         .must("alter table entry detach partition entry_1; alter table entry_1 disable trigger user")
         .await;

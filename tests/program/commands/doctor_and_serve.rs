@@ -203,7 +203,8 @@ async fn fence_that_looks_like_a_pattern_is_named_and_changes_no_exit_status() {
     };
     let output = terminal.run("fencegate protect invoice --fence 'tenant:*' 2>&1");
     assert_eq!(count(&output, "tenant:*"), 1, "{output}");
-    let output = terminal.run("fencegate protect invoice --column id --fence-prefix 'tenant:{id}' 2>&1");
+    let output =
+        terminal.run("fencegate protect invoice --fence-column id --fence-prefix 'tenant:{id}' 2>&1");
     assert_eq!(count(&output, "tenant:{id}"), 1, "{output}");
     assert_eq!(count(&terminal.run("fencegate doctor"), "tenant:{id}"), 1);
 

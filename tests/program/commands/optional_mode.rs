@@ -93,7 +93,7 @@ async fn only_optional_mode_goes_without_a_fence_or_a_table() {
         assert!(error.contains(message), "{arguments}: {error}");
     }
     assert_eq!(session.value(MODES).await, None);
-    for column in ["--column id", "--fence-column id --fence-prefix tenant:"] {
+    for column in ["--fence-column id", "--fence-column id --fence-prefix tenant:"] {
         terminal.run(&format!("fencegate protect invoice --mode report {column}"));
     }
 }

@@ -59,13 +59,11 @@ async fn table_is_protected_and_unprotected() {
         terminal.run(other),
         "fencegate: until now, public.invoice was protected by f\n"
     );
-    let protect = "fencegate protect invoice --column ledger --operations update,delete --output json";
+    let protect = "fencegate protect invoice --fence-column ledger --operations update,delete --output json";
     let protected = json!({
         "table": "public.invoice", "fence": null, "column": "ledger", "mode": "enforce", "operations": "update,delete",
     });
     assert_eq!(json(&terminal.run(protect)), protected);
-    let protect = protect.replace("--column", "--fence-column");
-    assert_eq!(json(&terminal.run(&protect)), protected);
     session.must(insert).await;
     assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
 
@@ -166,10 +164,14 @@ async fn error_names_the_reason() {
             "there is no table nothing in this database",
         ),
         ("seen --fence f", 1, "seen cannot be protected: it is not a table"),
-        ("invoice --column nothing", 1, "invoice has no column \"nothing\""),
+        (
+            "invoice --fence-column nothing",
+            1,
+            "invoice has no column \"nothing\"",
+        ),
         ("invoice --fence f --fence-column ledger", 2, "--fence-column"),
         ("invoice --fence a/b", 2, "--fence"),
-        ("invoice --fence f --column ledger", 2, "--column"),
+        ("invoice --fence f --fence-column ledger", 2, "--fence-column"),
         ("invoice", 2, "--fence"),
         ("invoice --fence-prefix tenant:", 2, "--fence-column"),
         ("invoice --fence f --mode enforced", 2, "'enforce'"),

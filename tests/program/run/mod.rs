@@ -162,11 +162,8 @@ fn command_that_outlives_its_lease_does_not_succeed() {
 }
 
 #[test]
-fn fence_can_be_named_by_a_flag() {
+fn fence_is_required() {
     let terminal = Terminal::with_sqlite();
-    let run = "fencegate run --fence nightly -- sh -c 'echo $FENCEGATE_FENCE'";
-    assert_eq!(terminal.run(run), "nightly\n");
-    terminal.fail(2, "fencegate run nightly --fence other -- true");
     terminal.fail(2, "fencegate run -- true");
 }
 

@@ -111,7 +111,7 @@ fn names_that_look_the_same_are_reported() {
             "{errors}"
         );
         let errors = terminal.run(&format!(
-            "fencegate run --fence '{name}' --store sqlite:x.db -- true 2>&1"
+            "fencegate run '{name}' --store sqlite:x.db -- true 2>&1"
         ));
         assert!(errors.contains("different locks"), "{errors}");
         let errors = terminal.run(&format!("fencegate lease acquire '{usual}' 2>&1 >/dev/null"));
@@ -220,5 +220,5 @@ async fn tables_and_columns_are_found_as_people_write_them() {
     backend.session().await.must(create).await;
     let error = terminal.fail(1, "fencegate protect order_item --fence shop");
     assert!(error.contains("Do you mean shop.order_item?"), "{error}");
-    terminal.run("fencegate protect '\"Ledger\"' --column '\"Fence\"'");
+    terminal.run("fencegate protect '\"Ledger\"' --fence-column '\"Fence\"'");
 }

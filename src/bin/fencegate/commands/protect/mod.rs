@@ -57,22 +57,19 @@ pub struct ProtectCommand {
     #[arg(
         long,
         value_name = "NAME",
-        required_unless_present_any = ["fence_column", "column", "fence_prefix", "mode", "all_tables"],
-        conflicts_with_all = ["fence_column", "column"]
+        required_unless_present_any = ["fence_column", "fence_prefix", "mode", "all_tables"],
+        conflicts_with = "fence_column"
     )]
     fence: Option<FenceName>,
     /// The column that names the fence of each row
-    #[arg(long, value_name = "COLUMN", group = "any_column")]
+    #[arg(long, value_name = "COLUMN")]
     fence_column: Option<String>,
-    /// The same as --fence-column
-    #[arg(long, value_name = "COLUMN", group = "any_column", hide_short_help = true)]
-    column: Option<String>,
     /// What precedes the column's value in the fence: with tenant:, the value 7 has the fence tenant:7
     #[arg(
         long,
         value_name = "PREFIX",
         conflicts_with = "fence",
-        requires = "any_column"
+        requires = "fence_column"
     )]
     fence_prefix: Option<String>,
     /// What happens to writes without the current token
@@ -88,7 +85,7 @@ pub struct ProtectCommand {
     #[arg(
         long,
         value_name = "SCHEMA",
-        conflicts_with_all = ["table", "fence", "fence_column", "column", "fence_prefix", "operations"]
+        conflicts_with_all = ["table", "fence", "fence_column", "fence_prefix", "operations"]
     )]
     all_tables: Option<String>,
     /// With --all-tables: leave this table unprotected from now on, even if it does not exist yet. Repeat the
@@ -145,8 +142,7 @@ impl ProtectCommand {
             Some(name) => name.replace("\"\"", "\""),
             None => name.clone(),
         };
-        let written_column = self.fence_column.as_ref().or(self.column.as_ref());
-        let column = written_column.map(unquote);
+        let column = self.fence_column.as_ref().map(unquote);
         let prefix = self.fence_prefix.as_deref().unwrap_or_default();
         let protect = |table| {
             sqlx::query("select fencegate.protect($1::oid, $2, $3::name, $4, $5, $6)")
@@ -161,10 +157,7 @@ impl ProtectCommand {
         let transaction = self.shared.begin(&pool).await?;
         let table = self.table.as_deref().context("no table")?;
         let (table, protected_by) = execute(transaction, table, protect).await?;
-        let source = describe_source(
-            fence.or(written_column.map(String::as_str)).unwrap_or_default(),
-            prefix,
-        );
+        let source = describe_source(fence.or(self.fence_column.as_deref()).unwrap_or_default(), prefix);
         let stored_source = match fence.or(column.as_deref()) {
             Some(name) => describe_source(name, prefix),
             None => ANY_FENCE.to_owned(),
