@@ -26,7 +26,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         ..AcquireOptions::default()
     };
     let lease = if let Ok(time) = env::var("ONCE_FOR") {
-        match client.acquire_once_for(&*fence, &*time, options).await? {
+        match client.acquire_once_for(&*fence, &*time, options.into()).await? {
             Ok(lease) => lease,
             Err(_skip) => return Ok(()),
         }

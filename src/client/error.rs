@@ -92,10 +92,15 @@ impl ClientError {
         reasons.find(|reason| self.is_problem(reason.facts().problem))
     }
 
-    /// Returns whether the lease has ended. A renewal cannot succeed, so you must acquire the fence again.
-    ///
-    /// This is false for a request that was refused because its token is stale. To recognize every loss, also
-    /// check [`is_stale`](Self::is_stale).
+    /// Returns whether the lease has ended, or its token is stale. You must then acquire the fence again, and
+    /// reread the data that you are going to change.
+    pub fn needs_new_lease(&self) -> bool {
+        self.is_lost() || self.is_stale()
+    }
+
+    /// Returns whether the lease has ended, so that a renewal is pointless. This is false for a request that
+    /// was refused because its token is stale.
+    #[doc(hidden)]
     pub fn is_lost(&self) -> bool {
         matches!(self, Self::LeaseLost) || self.is_problem("lease-lost")
     }

@@ -179,9 +179,8 @@ impl Lease<Client> {
     /// `None` if the record does not exist.
     ///
     /// # Errors
-    /// If the lease has ended, this returns an error for which either [`ClientError::is_lost`] or
-    /// [`ClientError::is_stale`] is true, so check both. The other errors are those of [`Client::read_with`].
-    /// A stale token also marks the lease as lost.
+    /// If the lease has ended, [`ClientError::needs_new_lease`] is true for the error. The other errors are
+    /// those of [`Client::read_with`]. A stale token also marks the lease as lost.
     ///
     /// # Cancel safety
     /// A dropped future leaves nothing behind, because the request only reads.
@@ -197,9 +196,8 @@ impl Lease<Client> {
     /// [`patch`](Self::patch) and [`delete`](Self::delete).
     ///
     /// # Errors
-    /// If the lease has ended, this returns an error for which either [`ClientError::is_lost`] or
-    /// [`ClientError::is_stale`] is true, so check both. The other errors are those of [`Client::put`]. A
-    /// stale token also marks the lease as lost.
+    /// If the lease has ended, [`ClientError::needs_new_lease`] is true for the error. The other errors are
+    /// those of [`Client::put`]. A stale token also marks the lease as lost.
     ///
     /// # Cancel safety
     /// If you drop the future, the write may still happen. See [cancel safety](crate::client#cancel-safety).
@@ -223,9 +221,8 @@ impl Lease<Client> {
     /// version.
     ///
     /// # Errors
-    /// If the lease has ended, this returns an error for which either [`ClientError::is_lost`] or
-    /// [`ClientError::is_stale`] is true, so check both. The other errors are those of [`Client::patch`]. A
-    /// stale token also marks the lease as lost.
+    /// If the lease has ended, [`ClientError::needs_new_lease`] is true for the error. The other errors are
+    /// those of [`Client::patch`]. A stale token also marks the lease as lost.
     ///
     /// # Cancel safety
     /// If you drop the future, the write may still happen. See [cancel safety](crate::client#cancel-safety).
@@ -244,9 +241,8 @@ impl Lease<Client> {
     /// succeeds.
     ///
     /// # Errors
-    /// If the lease has ended, this returns an error for which either [`ClientError::is_lost`] or
-    /// [`ClientError::is_stale`] is true, so check both. The other errors are those of [`Client::delete`]. A
-    /// stale token also marks the lease as lost.
+    /// If the lease has ended, [`ClientError::needs_new_lease`] is true for the error. The other errors are
+    /// those of [`Client::delete`]. A stale token also marks the lease as lost.
     ///
     /// # Cancel safety
     /// If you drop the future, the write may still happen. See [cancel safety](crate::client#cancel-safety).

@@ -151,9 +151,8 @@ impl Error {
         }
     }
 
-    /// Returns `true` for [`Error::LeaseLost`], after which a renewal is pointless. To also recognize a
-    /// refused write, use [`Error::needs_new_lease`].
-    pub fn is_lost(&self) -> bool {
+    /// Returns `true` for [`Error::LeaseLost`], after which a renewal is pointless.
+    pub(crate) fn is_lost(&self) -> bool {
         matches!(self, Self::LeaseLost)
     }
 

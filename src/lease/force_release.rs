@@ -4,7 +4,7 @@ use super::{Locks, label::default_label};
 use crate::{
     error::Error,
     fence::{Ending, ForceNote},
-    name::FenceName,
+    name::{FenceName, NameError},
 };
 
 /// The maximum length of a reason, in characters.
@@ -18,12 +18,13 @@ impl Locks {
     /// reservation by [`Locks::once`].
     ///
     /// The holder notices the loss when it next writes or renews. Waiting clients keep their positions in the
-    /// queue. The history records that this process forced the release.
+    /// queue. The history records that this process forced the release, and the reason.
     ///
     /// If the holder uses another lock service, its token can no longer write, but its lock stays in that
     /// service until it is released or expires. A lock whose holder uses another database is not deleted.
     ///
     /// # Errors
+    /// - [`Error::Name`] if `fence` is not a valid [`FenceName`].
     /// - [`Error::ExternalLock`] if the lock was acquired without fencegate.
     /// - [`Error::Database`] if the database fails.
     /// - [`Error::LockServiceUnavailable`] or [`Error::LockServiceCorrupt`] if the lock service fails.
@@ -31,23 +32,28 @@ impl Locks {
     /// # Cancel safety
     /// If you drop the future, the lease may or may not be released, or only its lock may be gone. Call this
     /// method again.
-    pub async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
+    pub async fn force_release<N>(&self, fence: N, reason: Option<&str>) -> Result<(), Error>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+    {
+        let fence = fence.try_into().map_err(Into::into)?;
         let note = ForceNote {
             by: default_label(),
-            reason: None,
+            reason: reason.map(str::to_owned),
         };
-        if let Some(service) = self.force_release_with(fence, None, note).await? {
+        if let Some(service) = self.force_release_as(&fence, None, note).await? {
             tracing::warn!(%fence, service, "lease ended by force, but its lock may remain in another service");
         }
         Ok(())
     }
 
-    /// Like [`Locks::force_release`]. Returns the service in which the holder's lock may remain.
+    /// Like [`Locks::force_release`], for another client. Returns the service in which the holder's lock may remain.
     ///
     /// # Errors
     /// Also returns [`Error::LeaseLost`] if the fence's token does not have the `expected` number.
     #[doc(hidden)]
-    pub async fn force_release_with(
+    pub async fn force_release_as(
         &self,
         fence: &FenceName,
         expected: Option<i64>,

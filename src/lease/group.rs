@@ -49,7 +49,7 @@ impl Locks {
     /// # Errors
     /// - The error of [`Locks::acquire_with`] for the first fence that cannot be acquired, such as
     ///   [`Error::Held`] when the wait ends.
-    /// - [`Error::Option`] if `names` is empty.
+    /// - [`Error::Option`] if `names` is empty, or [`AcquireOptions::once`] is set.
     /// - [`Error::LeaseLost`] if one of the leases is lost before the last one is acquired.
     ///
     /// After an error, the leases that were already acquired are released.
@@ -71,6 +71,7 @@ impl Locks {
         if names.is_empty() {
             return Err(Error::Option("name at least one fence".into()));
         }
+        options.reject_once()?;
         let mut acquired = Vec::with_capacity(names.len());
         match self.acquire_in_order(names, options, &mut acquired).await {
             Ok(()) => Ok(LeaseGroup {

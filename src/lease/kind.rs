@@ -9,13 +9,12 @@ use crate::{error::Error, fence::RunRequest, name::FenceName};
 const ONCE_RANGE: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(365 * 24 * 3600);
 
-/// What an acquisition requests beside its options. It is not among the options, because a new field would
-/// break programs that name all of them.
+/// What an acquisition requests.
 #[derive(Debug, Clone, Copy)]
 pub enum LeaseKind {
     /// The fence, until the lease ends.
     Plain,
-    /// The fence, reserved for this period: see [`Locks::acquire_once`].
+    /// The fence, reserved for this period: see [`AcquireOptions::once`].
     Once(Duration),
     /// The run for a scheduled time: see [`Locks::acquire_once_for`].
     OnceFor(RunRequest),
@@ -24,6 +23,11 @@ pub enum LeaseKind {
 }
 
 impl LeaseKind {
+    /// Returns the kind of lease that `acquire_with` requests, and takes the reservation out of the options.
+    pub(crate) fn take_from(options: &mut AcquireOptions) -> Self {
+        options.once.take().map_or(Self::Plain, Self::Once)
+    }
+
     /// Returns whether the lease is for a job, which is skipped if it is not due, or if the fence is still
     /// taken at the end of its wait.
     pub fn is_job(self) -> bool {

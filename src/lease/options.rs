@@ -30,6 +30,16 @@ pub struct AcquireOptions {
     /// Identifies the acquisition. If its response is lost, a retry with the same nonce gets the same lease.
     /// With `None`, which is the default, fencegate chooses a random nonce.
     pub nonce: Option<Nonce>,
+    /// Reserves the fence for this period, from 100 milliseconds to 365 days, for a job that several machines
+    /// start and only one must run. Only `acquire_with` accepts it. Defaults to `None`.
+    ///
+    /// The period counts from the acquisition. It outlasts the release, a failure of the job, and a crash of
+    /// this machine. Until it ends, other clients get [`Error::Held`].
+    /// [`Locks::force_release`](crate::Locks::force_release) ends it early.
+    ///
+    /// To retry after a temporary error, use the same [`nonce`](Self::nonce) in every attempt. Otherwise your
+    /// own earlier request, whose response was lost, may have reserved the fence against you.
+    pub once: Option<Duration>,
 }
 
 impl Default for AcquireOptions {
@@ -39,6 +49,7 @@ impl Default for AcquireOptions {
             wait: Duration::ZERO,
             label: String::new(),
             nonce: None,
+            once: None,
         }
     }
 }
@@ -52,7 +63,18 @@ impl AcquireOptions {
         }
     }
 
+    /// Fails if the options still have a reservation, which only `acquire_with` takes out of them.
+    pub(crate) fn reject_once(&self) -> Result<(), Error> {
+        match self.once {
+            Some(_) => Err(Error::Option(
+                "the option once must be used with acquire_with".into(),
+            )),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn check(&self) -> Result<(), Error> {
+        self.reject_once()?;
         if !TTL_RANGE.contains(&self.ttl) {
             let ttl = humantime::format_duration(self.ttl);
             return Err(Error::Option(format!(

@@ -44,8 +44,7 @@ impl Locks {
     /// moment, so use the result for display, and not to decide whether to write.
     ///
     /// # Errors
-    /// Returns [`Error::Name`] if `fence` is not a valid [`FenceName`], and otherwise the errors of
-    /// [`Locks::status`].
+    /// Returns the errors of [`Locks::status`].
     ///
     /// # Cancel safety
     /// This method only reads, so dropping the future leaves nothing behind.
@@ -54,8 +53,7 @@ impl Locks {
         N: TryInto<FenceName>,
         N::Error: Into<NameError>,
     {
-        let fence = fence.try_into().map_err(Into::into)?;
-        Ok(self.status(&fence).await?.holder)
+        Ok(self.status(fence).await?.holder)
     }
 
     /// Returns the holder of a fence, whichever lock service the holder uses. If your lock service reports
@@ -67,10 +65,16 @@ impl Locks {
     /// another lock service, it returns [`Error::LockServiceUnavailable`] or [`Error::LockServiceCorrupt`]
     /// when that service fails, and ignores a failure of the database.
     ///
+    /// Returns [`Error::Name`] if `fence` is not a valid [`FenceName`].
+    ///
     /// # Cancel safety
     /// This method only reads, so dropping the future leaves nothing behind.
-    pub async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
-        let fence = fence.clone();
+    pub async fn status<N>(&self, fence: N) -> Result<LockStatus, Error>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+    {
+        let fence = fence.try_into().map_err(Into::into)?;
         self.call(move |locks| async move { locks.read_status(&fence).await })
             .await
     }
@@ -101,12 +105,16 @@ impl Locks {
     /// within an overall limit for all fences.
     ///
     /// # Errors
-    /// Returns [`Error::Database`] if the database fails.
+    /// Returns [`Error::Name`] if `fence` is invalid, and [`Error::Database`] if the database fails.
     ///
     /// # Cancel safety
     /// This method only reads, so dropping the future leaves nothing behind.
-    pub async fn history(&self, fence: &FenceName, limit: u32) -> Result<Vec<Holding>, Error> {
-        let fence = fence.clone();
+    pub async fn history<N>(&self, fence: N, limit: u32) -> Result<Vec<Holding>, Error>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+    {
+        let fence = fence.try_into().map_err(Into::into)?;
         self.call(move |locks| async move { locks.fences.history(&fence, None, limit).await })
             .await
     }

@@ -20,11 +20,11 @@ async fn forced_release_ends_only_the_lease_of_its_database(locks: &str) {
     let fence = name("f");
     let held = backend.locks.acquire_grant(&fence, options).await.unwrap();
     let other = connect(&other_url, Some(locks)).await.unwrap();
-    other.force_release(&fence).await.unwrap();
+    other.force_release(&fence, None).await.unwrap();
     backend.locks.renew(&fence, &held.token).await.unwrap();
 
     let operator = connect(&backend.url, Some(locks)).await.unwrap();
-    operator.force_release(&fence).await.unwrap();
+    operator.force_release(&fence, None).await.unwrap();
     assert!(operator.status(&fence).await.unwrap().holder.is_none());
 }
 

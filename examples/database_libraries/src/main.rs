@@ -65,7 +65,7 @@ async fn compare_libraries(url: &str) -> Result<()> {
         let lease = locks.acquire("billing", Duration::from_secs(600)).await?;
         pay(library, url, &lease).await?;
         assert_eq!(count_payments().await?, 1, "{library}");
-        locks.force_release(lease.fence()).await?;
+        locks.force_release(lease.fence(), None).await?;
         let refusal = format!("{:?}", pay(library, url, &lease).await);
         let refusals = ["is stale", "Stale"];
         assert!(

@@ -141,14 +141,13 @@ impl Backend {
         reason: Option<&str>,
     ) -> anyhow::Result<Option<String>> {
         match self {
-            Self::Gateway(client) => Ok(client.force_release_with(fence, reason).await?),
+            Self::Gateway(client) => Ok(client.force_release(fence, reason).await?),
             Self::Servers { locks, .. } => {
                 let note = ForceNote {
                     by: crate::user_and_host(),
                     reason: reason.map(str::to_owned),
                 };
-                self.run_request(locks.force_release_with(fence, None, note))
-                    .await
+                self.run_request(locks.force_release_as(fence, None, note)).await
             }
         }
     }

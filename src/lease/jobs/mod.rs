@@ -98,8 +98,7 @@ impl Locks {
         let time = time.try_into().map_err(|error| Error::from(error.into()))?;
         let waits = !options.lease.wait.is_zero();
         let lease = options.lease.clone();
-        let acquire =
-            |lease| self.acquire_once_for_with(fence.clone(), time, RunOptions { lease, ..options });
+        let acquire = |lease| self.acquire_once_for(fence.clone(), time, RunOptions { lease, ..options });
         // Boxed, or the caller's future is nested too deeply for the compiler's default recursion limit.
         match Box::pin(self.acquire_for_job(&fence, lease, MAX_JOB_OUTAGE, acquire)).await? {
             Ok(lease) => Box::pin(lease.run_job(work)).await.map(Run::Ran),
@@ -121,11 +120,11 @@ impl Locks {
     /// either, and a skip after it is logged as a warning.
     ///
     /// If a server is unavailable, this retries for up to 30 seconds, or for `period` if that is shorter. The
-    /// work is dropped if the lease is lost. For another TTL or label, use [`Locks::acquire_once`] and
+    /// work is dropped if the lease is lost. For another TTL or label, use [`AcquireOptions::once`] and
     /// [`Lease::run_job`].
     ///
     /// # Errors
-    /// Before the work starts, this returns the errors of [`Locks::acquire_once`], except for
+    /// Before the work starts, this returns the errors of [`Locks::acquire_with`], except for
     /// [`Error::Held`]. It returns [`Error::HeldByCaller`] if the caller already works under this fence.
     /// Afterwards it returns the errors of [`Lease::run_job`], which include the work's own error.
     ///

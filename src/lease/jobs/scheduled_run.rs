@@ -26,7 +26,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 impl Locks {
     /// Acquires the lease for a scheduled run, as [`Locks::once_for`] does, but leaves it to you to run the
-    /// work. Returns `Ok(Err(skip))` if the run is skipped. With [`AcquireOptions::wait`], it waits for a job
+    /// work. Returns `Ok(Err(skip))` if the run is skipped. With [`RunOptions::wait`], it waits for a job
     /// that is running, and gets the lease if that job fails.
     ///
     /// To store the run's success, call [`Lease::complete`], or [`Lease::finish`] with
@@ -36,28 +36,11 @@ impl Locks {
     /// # Errors
     /// Returns the errors of [`Locks::acquire`]. Returns [`Error::Option`] if the time or the label is
     /// invalid, or if an enclosing `fencegate run` holds the same fence. A held fence gives a [`Skip`], and
-    /// not [`Error::Held`].
+    /// not [`Error::Held`], even after a wait.
     ///
     /// # Cancel safety
     /// Dropping the future has the same effect as for [`Locks::acquire_with`]. The time stays due.
     pub async fn acquire_once_for(
-        &self,
-        fence: impl TryInto<FenceName, Error: Into<NameError>>,
-        time: impl TryInto<ScheduledTime, Error: Into<ScheduledTimeError>>,
-        options: AcquireOptions,
-    ) -> Result<Result<Lease, Skip>, Error> {
-        Box::pin(self.acquire_once_for_with(fence, time, options.into())).await
-    }
-
-    /// Like [`Locks::acquire_once_for`], with all [`RunOptions`].
-    ///
-    /// # Errors
-    /// Returns the errors of [`Locks::acquire_once_for`]. A held fence gives a [`Skip`] even if you have set
-    /// a wait, in which case [`Locks::once_for_with`] returns [`Error::Held`].
-    ///
-    /// # Cancel safety
-    /// Dropping the future has the same effect as for [`Locks::acquire_with`]. The time stays due.
-    pub async fn acquire_once_for_with(
         &self,
         fence: impl TryInto<FenceName, Error: Into<NameError>>,
         time: impl TryInto<ScheduledTime, Error: Into<ScheduledTimeError>>,

@@ -8,7 +8,7 @@ use crate::{
     error::{Error, LockHolder},
     fence::{Ending, RunRequest, RunState, ScheduledTime},
     lease::Locks,
-    name::FenceName,
+    name::{FenceName, NameError},
 };
 
 /// Describes why a run of a job was skipped. It displays as a sentence for your log.
@@ -106,17 +106,21 @@ impl Skip {
 }
 
 impl Locks {
-    /// Returns why [`Locks::once`] or [`Locks::acquire_once`] has just skipped a run. It reads the fence's
-    /// present state, so call it right after the skip. If the fence is free by then, the reason is
-    /// [`SkipReason::Running`].
+    /// Returns why [`Locks::once`] or an acquisition with [`once`](crate::AcquireOptions::once) has just
+    /// skipped a run. It reads the fence's present state, so call it right after the skip. If the fence is
+    /// free by then, the reason is [`SkipReason::Running`].
     ///
     /// # Errors
-    /// Returns [`Error::Database`] if the database fails.
+    /// Returns [`Error::Name`] if `fence` is invalid, and [`Error::Database`] if the database fails.
     ///
     /// # Cancel safety
     /// This method only reads, so dropping the future leaves nothing behind.
-    pub async fn skip_reason(&self, fence: &FenceName) -> Result<Skip, Error> {
-        let fence = fence.clone();
+    pub async fn skip_reason<N>(&self, fence: N) -> Result<Skip, Error>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+    {
+        let fence = fence.try_into().map_err(Into::into)?;
         self.call(move |locks| async move { locks.read_skip_reason(&fence, None).await })
             .await
     }

@@ -311,7 +311,7 @@ pub async fn force_release_ends_the_lease_and_frees_the_fence(f: &TwoClients) {
         async move { acquire(&other, "f", options).await }
     });
     until_queued(&f.other, "f").await;
-    f.other.force_release(&held.fence).await.unwrap();
+    f.other.force_release(&held.fence, None).await.unwrap();
     let next = waiter.await.unwrap();
     f.backend.assert_stale("f", &held.token, "k").await;
     eventually(CONDITION_TIMEOUT, async || {
@@ -319,7 +319,7 @@ pub async fn force_release_ends_the_lease_and_frees_the_fence(f: &TwoClients) {
     })
     .await;
     f.backend.put("f", &next.token, "k", "x").await.unwrap();
-    f.one.force_release(&name("free")).await.unwrap();
+    f.one.force_release(&name("free"), None).await.unwrap();
     acquire(&f.one, "free", f.once()).await;
 }
 
@@ -382,7 +382,17 @@ pub async fn reserved_fence_is_acquired_once(f: &TwoClients) {
                 // The error names the reservation only if the database tells it within a quarter of a second.
                 eventually(CONDITION_TIMEOUT, async || {
                     let early = match is_job {
-                        true => locks.acquire_once(fence, LONG_TTL, f.once()).await,
+                        true => {
+                            locks
+                                .acquire_with(
+                                    fence,
+                                    AcquireOptions {
+                                        once: Some(LONG_TTL),
+                                        ..f.once()
+                                    },
+                                )
+                                .await
+                        }
                         false => locks.acquire_with(fence, f.once()).await,
                     };
                     let error = early.expect_err("the fence is reserved");
@@ -393,7 +403,7 @@ pub async fn reserved_fence_is_acquired_once(f: &TwoClients) {
                 .await;
             }
         }
-        f.one.force_release(&name(fence)).await.unwrap();
+        f.one.force_release(&name(fence), None).await.unwrap();
         acquire(&f.other, fence, f.once()).await;
     }
     // A waiter gets the fence when the time is over, and not before.

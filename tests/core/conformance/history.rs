@@ -32,7 +32,7 @@ pub async fn history_tells_how_leases_ended(f: &TwoClients) {
     )
     .await;
     acquire(&f.other, "f", long("forced")).await;
-    f.one.force_release(&fence).await.unwrap();
+    f.one.force_release(&fence, None).await.unwrap();
     acquire(&f.other, "f", long("present")).await;
 
     let history = f.other.history(&fence, 10).await.unwrap();

@@ -141,7 +141,7 @@ async fn session_that_has_dropped_its_locks_writes_nothing_stale() {
             .unwrap();
         let durability = sqlx::query_scalar::<_, String>("show synchronous_commit");
         assert_eq!(durability.fetch_one(&mut *kept).await.unwrap(), "on");
-        backend.locks.force_release(lease.fence()).await.unwrap();
+        backend.locks.force_release(lease.fence(), None).await.unwrap();
         let late = kept.execute(INSERT).await;
         assert_eq!(rows(&mut backend.session().await).await, "", "{unlock}");
         assert!(lease.is_loss(&late.unwrap_err()).await);
@@ -276,7 +276,7 @@ async fn pool_of_several_leases_stops_with_the_first_loss() {
     let work = async {
         let db = leases.pool(&pool).await.unwrap();
         db.execute(INSERT).await.unwrap();
-        backend.locks.force_release(&name("b")).await.unwrap();
+        backend.locks.force_release(&name("b"), None).await.unwrap();
         db.execute("select add_entry(2)").await
     };
     assert_loss(leases.run(work).await.unwrap_err());
@@ -320,7 +320,7 @@ async fn job_succeeds_only_if_its_pool_was_not_taken_over() {
     let job = async |lease: &Lease, is_taken_over| {
         let mut connection = lease.pool(&pool).await?.acquire().await?;
         if is_taken_over {
-            backend.locks.force_release(lease.fence()).await?;
+            backend.locks.force_release(lease.fence(), None).await?;
         }
         // The job ignores the error, and no checkout follows that would notice the loss.
         let _ = connection.execute(INSERT).await;
@@ -350,7 +350,7 @@ async fn job_that_is_completed_in_a_transaction_of_the_pool_outlives_a_takeover(
         transaction.execute(INSERT).await?;
         lease.complete(&mut transaction).await?;
         transaction.commit().await?;
-        backend.locks.force_release(lease.fence()).await?;
+        backend.locks.force_release(lease.fence(), None).await?;
         Ok::<_, Error>(())
     };
     let run = || backend.locks.once_for("nightly", "2026-12-26", job);
@@ -367,7 +367,7 @@ async fn leader_campaigns_again_after_a_takeover_and_after_an_outage() {
         let mut connection = lease.pool(&pool).await?.acquire().await?;
         term += 1;
         match term {
-            1 => drop(backend.locks.force_release(lease.fence()).await?),
+            1 => drop(backend.locks.force_release(lease.fence(), None).await?),
             2 => proxy.cut(),
             3 => _ = connection.execute(KILL).await?,
             // A connection that was closed cleanly is no reason to run the work again.

@@ -154,7 +154,7 @@ async fn helper_cannot_acquire_a_transaction_that_another_has_ended() {
 async fn job_that_ignores_a_refused_write_has_failed() {
     let (backend, pool, _lease) = holder().await;
     let job = async |lease: &Lease| {
-        backend.locks.force_release(lease.fence()).await?;
+        backend.locks.force_release(lease.fence(), None).await?;
         let _ = lease.guard(&pool).execute("select add_entry(1)").await;
         Ok::<_, Error>(())
     };
@@ -281,14 +281,14 @@ async fn transaction_that_a_successor_has_ended_reports_the_loss() {
     let mut session = backend.session().await;
     let mut transaction = first.guard(&pool).begin().await.unwrap();
     transaction.execute("select add_entry(1)").await.unwrap();
-    backend.locks.force_release(&name("f")).await.unwrap();
+    backend.locks.force_release(&name("f"), None).await.unwrap();
     assert_loss(transaction.execute("select add_entry(2)").await.unwrap_err());
     drop(transaction);
 
     let second = backend.locks.acquire("f", LONG_TTL).await.unwrap();
     let mut transaction = second.begin(&pool).await.unwrap();
     transaction.execute("select add_entry(3)").await.unwrap();
-    backend.locks.force_release(&name("f")).await.unwrap();
+    backend.locks.force_release(&name("f"), None).await.unwrap();
     assert_loss(transaction.commit().await.unwrap_err());
     assert_eq!(rows(&mut session).await, "");
 }
@@ -360,7 +360,7 @@ async fn guard_behind_a_pooler_refuses_what_spans_transactions() {
             "{error}"
         );
     }
-    backend.locks.force_release(lease.fence()).await.unwrap();
+    backend.locks.force_release(lease.fence(), None).await.unwrap();
     assert_loss(db.execute("select add_entry(5)").await.unwrap_err());
     assert_eq!(rows(&mut backend.session().await).await, "1");
 }
@@ -368,7 +368,7 @@ async fn guard_behind_a_pooler_refuses_what_spans_transactions() {
 #[tokio::test]
 async fn refused_enter_leaves_a_transaction_that_cannot_commit() {
     let (backend, pool, lease) = holder().await;
-    backend.locks.force_release(lease.fence()).await.unwrap();
+    backend.locks.force_release(lease.fence(), None).await.unwrap();
     let mut transaction = pool.begin().await.unwrap();
     transaction.execute("select add_entry(1)").await.unwrap();
     assert_loss(

@@ -66,7 +66,7 @@ macro_rules! ways {
             let guarded = lease.guard(&pool);
             assert_eq!(seen(on_guard(&guarded).await), plain);
             assert_eq!(take_changes(&mut session, &pool).await, $changes, "held guard");
-            backend.locks.force_release(lease.fence()).await.unwrap();
+            backend.locks.force_release(lease.fence(), None).await.unwrap();
             // The second time, the lease knows of its loss.
             for attempt in 1..=2 {
                 let error = Error::from(on_guard(&guarded).await.unwrap_err());
@@ -78,7 +78,7 @@ macro_rules! ways {
             let fenced = lease.pool(&pool).await.unwrap();
             assert_eq!(seen(on_pool(&fenced).await), plain);
             assert_eq!(take_changes(&mut session, &fenced).await, $changes, "held pool");
-            backend.locks.force_release(lease.fence()).await.unwrap();
+            backend.locks.force_release(lease.fence(), None).await.unwrap();
             let late = on_pool(&fenced).await.unwrap_err();
             assert!(lease.is_lost() && fenced.is_closed() && lease.is_loss(&late).await, "{late}");
             assert_eq!(take_changes(&mut session, &pool).await, "", "lost pool");
@@ -174,7 +174,7 @@ macro_rules! ways_after_a_helper {
             helper(&mut fenced).await;
             // sqlx sends the rollback of a cancelled helper with the next statement.
             let _ = (guarded.execute("select").await, fenced.execute("select").await);
-            backend.locks.force_release(lease.fence()).await.unwrap();
+            backend.locks.force_release(lease.fence(), None).await.unwrap();
             for late in [guarded.execute(INSERT).await.unwrap_err(), guarded.commit().await.unwrap_err()] {
                 let has_ended = late.to_string().contains("has ended the fenced transaction");
                 assert!(has_ended || lease.is_loss(&late).await, "{late}");
@@ -205,7 +205,7 @@ async fn busy_pool() {
     let (db, busy) = (lease.guard(&pool), pool.acquire().await.unwrap());
     let mut write = db.execute(INSERT);
     assert!(futures::poll!(&mut write).is_pending());
-    backend.locks.force_release(lease.fence()).await.unwrap();
+    backend.locks.force_release(lease.fence(), None).await.unwrap();
     drop(busy);
     assert_loss(write.await.unwrap_err());
     assert_eq!(rows(&mut backend.session().await).await, "");

@@ -149,7 +149,13 @@ async fn success_of_once_is_repeated() {
     let [sqlite, postgres] = backends().await;
     for locks in [&sqlite.locks, &postgres.locks] {
         let lease = locks
-            .acquire_once("periodic", HOUR, AcquireOptions::default())
+            .acquire_with(
+                "periodic",
+                AcquireOptions {
+                    once: Some(HOUR),
+                    ..Default::default()
+                },
+            )
             .await
             .unwrap();
         for _call in 0..2 {
@@ -164,7 +170,13 @@ async fn success_of_once_outlasts_its_reader_and_the_next_run() {
     let backend = database().await;
     let locks = &backend.locks;
     let lease = locks
-        .acquire_once("job", HOUR, AcquireOptions::default())
+        .acquire_with(
+            "job",
+            AcquireOptions {
+                once: Some(HOUR),
+                ..Default::default()
+            },
+        )
         .await
         .unwrap();
     let _reader = lease.begin(&backend.pool()).await.unwrap();
@@ -174,7 +186,7 @@ async fn success_of_once_outlasts_its_reader_and_the_next_run() {
     );
     let mut session = backend.session().await;
     assert_eq!(session.text(&end).await, "returned, held");
-    locks.force_release(&name("job")).await.unwrap();
+    locks.force_release(&name("job"), None).await.unwrap();
     let next = locks.acquire("job", HOUR).await.unwrap();
     next.run_job(async |_| Err::<(), _>(Error::NotInTransaction))
         .await

@@ -95,7 +95,11 @@ async fn leader_stands_again_after_its_work_has_ended() {
     backend.postgres.as_mut().unwrap().restart().await;
     let mut next = async || timeout(CONDITION_TIMEOUT, events.recv()).await.unwrap().unwrap();
     let first = next().await.unwrap();
-    backend.locks.force_release(&name("scheduler")).await.unwrap();
+    backend
+        .locks
+        .force_release(&name("scheduler"), None)
+        .await
+        .unwrap();
     assert_eq!(next().await, None);
     assert!(next().await.unwrap() > first);
 
@@ -112,7 +116,7 @@ async fn error_of_a_leader_ends_it_only_while_it_holds_the_fence() {
     let work = async |lease: &fencegate::Lease| {
         terms += 1;
         if terms == 1 {
-            backend.locks.force_release(lease.fence()).await?;
+            backend.locks.force_release(lease.fence(), None).await?;
         }
         Err::<(), _>(Error::NotInTransaction)
     };

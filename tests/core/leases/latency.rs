@@ -16,14 +16,17 @@ async fn lease_is_lost_by_its_deadline_when_the_database_is_silent() {
     proxy.pause();
     let work = lease.run(std::future::pending::<()>());
     let ended = timeout(lease.ttl() + Duration::from_secs(1), work).await;
-    assert!(ended.expect("the work outlasts its lease").unwrap_err().is_lost());
+    assert!(matches!(
+        ended.expect("the work outlasts its lease"),
+        Err(Error::LeaseLost)
+    ));
 }
 
 #[tokio::test]
 async fn lease_is_lost_at_its_next_renewal_after_a_force_release() {
     join_all(backends().await.iter().map(async |backend| {
         let lease = backend.locks.acquire("f", Duration::from_secs(3)).await.unwrap();
-        backend.locks.force_release(&name("f")).await.unwrap();
+        backend.locks.force_release(&name("f"), None).await.unwrap();
         backend.assert_stale("f", lease.token(), "a").await;
         timeout(Duration::from_millis(2500), lease.lost())
             .await

@@ -161,9 +161,9 @@ async fn one_lost_lease_loses_the_group() {
     let (pool, cancelled) = (backend.pool(), group.cancelled());
     let transaction = group.begin(&pool).await.unwrap();
     // The release waits for the open transaction, and then ends its session.
-    backend.locks.force_release(&name("b")).await.unwrap();
+    backend.locks.force_release(&name("b"), None).await.unwrap();
     let lost = tokio::time::timeout(CONDITION_TIMEOUT, group.run(std::future::pending::<()>()));
-    assert!(lost.await.unwrap().unwrap_err().is_lost() && group.is_lost());
+    assert!(matches!(lost.await.unwrap(), Err(Error::LeaseLost)) && group.is_lost());
     cancelled.cancelled().await;
     transaction.commit().await.unwrap_err();
     group.begin(&pool).await.unwrap_err();
@@ -189,7 +189,7 @@ async fn transaction_of_a_group_enters_every_fence() {
         .unwrap();
     transaction.commit().await.unwrap();
     // The token of the last fence is over, and its lease does not know yet.
-    backend.locks.force_release(&name("b")).await.unwrap();
+    backend.locks.force_release(&name("b"), None).await.unwrap();
     let refused = group.begin(&pool).await.unwrap_err();
     assert!(refused.is_stale(), "{refused}");
 }

@@ -623,7 +623,7 @@ async fn force_release_ends_the_lock_before_the_token() {
         let locks = service.with(&backend);
         let grant = locks.acquire_grant(&name("f"), options()).await.unwrap();
         *token.lock().unwrap() = Some(grant.token.clone());
-        locks.force_release(&name("f")).await.unwrap();
+        locks.force_release(&name("f"), None).await.unwrap();
         assert_eq!(service.count(LockCall::ForceRelease), 1);
         backend.assert_stale("f", &grant.token, "k").await;
     }

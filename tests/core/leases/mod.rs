@@ -110,7 +110,7 @@ async fn lease_is_lost_when_the_database_is_silent() {
     assert!(lease.is_lost() && lease.cancelled().is_cancelled());
     // It stays lost, though the database answers again.
     proxy.resume();
-    assert!(lease.renew().await.unwrap_err().is_lost());
+    assert!(matches!(lease.renew().await, Err(Error::LeaseLost)));
     // Only a caller that asks for it goes on, if no other client has come.
     let resumed = lease.resume().await.unwrap();
     assert_eq!(resumed.token(), lease.token());
@@ -126,7 +126,7 @@ async fn lease_is_lost_when_the_database_is_silent() {
     let next = backend.locks.acquire("f", LONG_TTL).await.unwrap();
     assert!(next.token().number() > resumed.token().number());
     proxy.resume();
-    assert!(resumed.resume().await.unwrap_err().is_lost());
+    assert!(matches!(resumed.resume().await, Err(Error::LeaseLost)));
     next.renew().await.unwrap();
 }
 
@@ -275,7 +275,15 @@ async fn repeated_request_passes_its_own_reservation() {
     let reserve = || locks.acquire_grant_as(&fence, LeaseKind::Once(LONG_TTL), options.clone());
     lose_responses(&backend, &proxy, reserve()).await;
     backend.session().await.expire("f").await;
-    let another = locks.acquire_once("f", LONG_TTL, labelled(None)).await;
+    let another = locks
+        .acquire_with(
+            "f",
+            AcquireOptions {
+                once: Some(LONG_TTL),
+                ..labelled(None)
+            },
+        )
+        .await;
     assert!(matches!(another, Err(Error::Held { .. })), "{another:?}");
     let again = reserve().await.unwrap();
     let again = again.expect("its own reservation keeps it out");
@@ -289,7 +297,13 @@ async fn unused_lease_leaves_the_fence_unreserved() {
     lose_responses(
         &backend,
         &proxy,
-        locks.acquire_once("f", LONG_TTL, labelled(None)),
+        locks.acquire_with(
+            "f",
+            AcquireOptions {
+                once: Some(LONG_TTL),
+                ..labelled(None)
+            },
+        ),
     )
     .await;
     eventually(CONDITION_TIMEOUT, async || {
@@ -417,4 +431,35 @@ async fn leases_are_granted_where_transactions_are_serializable_by_default() {
     let second = backend.grant("f").await;
     backend.assert_stale("f", &first, "a").await;
     backend.put("f", &second, "a", "3").await.unwrap();
+}
+
+#[tokio::test]
+async fn once_is_rejected_where_it_cannot_reserve() {
+    let backend = Backend::sqlite().await;
+    let locks = &backend.locks;
+    let once = || AcquireOptions {
+        once: Some(LONG_TTL),
+        ..Default::default()
+    };
+    for error in [
+        locks.acquire_many(["f", "g"], once()).await.unwrap_err(),
+        locks.acquire_slot("f", 2, once()).await.unwrap_err(),
+        locks
+            .acquire_once_for("f", "2026-12-01", once().into())
+            .await
+            .unwrap_err(),
+    ] {
+        assert!(matches!(error, Error::Option(_)), "{error}");
+    }
+    assert!(locks.history("f", 1).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn forced_release_records_its_reason() {
+    let backend = Backend::postgres().await;
+    let _lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    backend.locks.force_release("f", Some("it hangs")).await.unwrap();
+    assert!(backend.locks.status("f").await.unwrap().holder.is_none());
+    let history = backend.locks.history("f", 1).await.unwrap();
+    assert_eq!(history[0].force_reason.as_deref(), Some("it hangs"));
 }

@@ -130,7 +130,7 @@ async fn lease_goes_on_past_its_deadline_unless_it_was_told_to_stop() {
         taken.begin(&pool).await.unwrap_err().needs_new_lease()
     })
     .await;
-    assert!(watched.begin(&pool).await.unwrap_err().is_lost());
+    assert!(matches!(watched.begin(&pool).await, Err(Error::LeaseLost)));
 }
 
 #[tokio::test]
@@ -179,10 +179,10 @@ async fn take_fences_a_lock_that_the_program_holds() {
     // waiting for a connection.
     let third = locks.take("f", renew.clone()).await.unwrap();
     is_held.store(false, Ordering::Relaxed);
-    assert!(locks.take("f", renew).await.unwrap_err().is_lost());
+    assert!(matches!(locks.take("f", renew).await, Err(Error::LeaseLost)));
     write(&third).await.unwrap();
     backend.postgres.as_mut().unwrap().restart().await;
-    assert!(write(&third).await.unwrap_err().is_lost());
+    assert!(matches!(write(&third).await, Err(Error::LeaseLost)));
 }
 
 #[tokio::test]
@@ -202,7 +202,7 @@ async fn late_take_does_not_displace_a_newer_holder() {
             Ok::<_, sqlx::Error>(is_held)
         }
     };
-    assert!(locks.take("f", renew).await.unwrap_err().is_lost());
+    assert!(matches!(locks.take("f", renew).await, Err(Error::LeaseLost)));
     assert_eq!(
         backend
             .session()
@@ -254,7 +254,15 @@ fn public_futures_are_send(locks: Locks, lease: Lease, group: LeaseGroup, pool: 
         locks.acquire("", TTL).await;
         locks.try_acquire("", TTL).await;
         locks.acquire_with("", options()).await;
-        locks.acquire_once("", TTL, options()).await;
+        locks
+            .acquire_with(
+                "",
+                AcquireOptions {
+                    once: Some(TTL),
+                    ..options()
+                },
+            )
+            .await;
         locks
             .acquire_slot("", 1, options())
             .await
@@ -263,7 +271,7 @@ fn public_futures_are_send(locks: Locks, lease: Lease, group: LeaseGroup, pool: 
             .await;
         locks.acquire_many([""], options()).await;
         locks.take("", || ready(Ok::<_, Infallible>(true))).await;
-        locks.force_release(fence).await;
+        locks.force_release(fence, None).await;
         locks.status(fence).await;
         locks.history(fence, 1).await;
         lease.pool(&pool).await;

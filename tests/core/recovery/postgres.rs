@@ -222,7 +222,7 @@ async fn data_folder_that_is_put_back_and_started_looks_like_a_restart() {
     eventually(CONDITION_TIMEOUT, async || backend.store.check().await.is_ok()).await;
     backend.locks.renew(&name("f"), &first).await.unwrap();
     // As the documentation says: force release every fence.
-    backend.locks.force_release(&name("f")).await.unwrap();
+    backend.locks.force_release(&name("f"), None).await.unwrap();
     scenario.tokens.insert(0, first);
     scenario.end(SecondLease::IsOver).await;
 }

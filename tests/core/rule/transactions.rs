@@ -255,7 +255,7 @@ async fn missing_schema_is_still_blamed_on_fencegate() {
 async fn every_form_of_loss_needs_a_new_lease() {
     let (backend, pool) = backend().await;
     let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
-    backend.locks.force_release(lease.fence()).await.unwrap();
+    backend.locks.force_release(lease.fence(), None).await.unwrap();
     let mut transaction = pool.begin().await.unwrap();
     let own_enter = sqlx::query("select fencegate.enter('f', $1)").bind(lease.token().expose());
     let own_enter = own_enter.execute(&mut *transaction).await;

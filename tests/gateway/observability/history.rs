@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::{AcquireOptions, Outcome, RunOptions, SkipReason, client::Client};
+use fencegate::{Outcome, RunOptions, SkipReason, client::Client, internal::lease::LeaseProvider};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 
@@ -265,7 +265,7 @@ async fn typed_client_repeats_a_scheduled_run_until_it_has_succeeded() {
     let gateway = sqlite_gateway(|_| ()).await;
     let client = Client::new(&format!("http://127.0.0.1:{}", gateway.port)).unwrap();
     let begin = async |day: &str| {
-        let run = client.acquire_once_for("nightly", day, AcquireOptions::default());
+        let run = client.acquire_once_for("nightly", day, RunOptions::new());
         run.await.unwrap().map_err(|skip| skip.reason())
     };
     let without_outcome = begin("2026-12-26").await.unwrap();
@@ -275,15 +275,14 @@ async fn typed_client_repeats_a_scheduled_run_until_it_has_succeeded() {
     repeated.finish(Outcome::Succeeded).await.unwrap();
     assert_eq!(begin("2026-12-26").await.err(), Some(SkipReason::Done));
     assert_eq!(begin("2026-12-25").await.err(), Some(SkipReason::Superseded));
-    let backfill = client.acquire_once_for_with("nightly", "2026-12-25", RunOptions::new().backfill(true));
+    let backfill = client.acquire_once_for("nightly", "2026-12-25", RunOptions::new().backfill(true));
     let backfill = backfill.await.unwrap().unwrap();
     client
-        .finish(backfill.fence(), backfill.token(), Outcome::FAILED)
+        .finish_lease(backfill.fence(), backfill.token(), Outcome::FAILED)
         .await
         .unwrap();
     assert!(backfill.finish(Outcome::Succeeded).await.unwrap_err().is_lost());
-    let declared =
-        client.acquire_once_for_with("nightly", "2026-12-27", RunOptions::new().exactly_once(true));
+    let declared = client.acquire_once_for("nightly", "2026-12-27", RunOptions::new().exactly_once(true));
     let finished = declared.await.unwrap().unwrap().finish(Outcome::Succeeded).await;
     assert!(
         matches!(finished, Err(fencegate::client::ClientError::RunFailed(_))),

@@ -81,7 +81,7 @@ async fn lease_is_lost_when_an_operator_ends_it() {
     let gateway = sqlite_gateway(|config| config.allow_force_release = true).await;
     let client = client(gateway.port);
     let lease = client.acquire("a", SHORT_TTL).await.unwrap();
-    client.force_release(&fence("a")).await.unwrap();
+    client.force_release(&fence("a"), None).await.unwrap();
     let work = tokio::time::timeout(CONDITION_TIMEOUT, lease.run(std::future::pending::<()>())).await;
     assert!(matches!(
         work.expect("the work is stopped"),
@@ -273,9 +273,40 @@ async fn lease_guards_a_pool_and_lasts_while_the_program_blocks() {
     let fenced = lease.pool(&backend.pool()).await.unwrap();
     let mut kept = fenced.acquire().await.unwrap();
     kept.execute("drop table held").await.unwrap();
-    backend.locks.force_release(&fence("a")).await.unwrap();
+    backend.locks.force_release(&fence("a"), None).await.unwrap();
     let refusal = db.execute("create table lost ()").await.unwrap_err();
     assert!(fencegate::Error::from(refusal).needs_new_lease() && lease.is_lost());
     kept.execute("create table lost ()").await.unwrap_err();
     fenced.close_event().await;
+}
+
+#[tokio::test]
+async fn once_reserves_the_fence_beyond_the_release() {
+    let gateway = sqlite_gateway(|_| ()).await;
+    let client = client(gateway.port);
+    let options = || fencegate::AcquireOptions {
+        once: Some(LONG_TTL),
+        ..Default::default()
+    };
+    let lease = client.acquire_with("a", options()).await.unwrap();
+    let token = lease.token().clone();
+    lease.release().await.unwrap();
+    let held = client.acquire_with("a", options()).await.unwrap_err();
+    assert!(held.is_held() && !held.needs_new_lease(), "{held}");
+    assert!(
+        client
+            .check(&fence("a"), &token)
+            .await
+            .unwrap_err()
+            .needs_new_lease()
+    );
+    assert!(
+        client
+            .renew(&fence("a"), &token)
+            .await
+            .unwrap_err()
+            .needs_new_lease()
+    );
+    let slot = client.acquire_slot("b", 2, options()).await;
+    assert!(matches!(slot, Err(ClientError::Request(_))), "{slot:?}");
 }

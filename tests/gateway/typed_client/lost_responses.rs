@@ -68,7 +68,7 @@ async fn repeatable_requests_are_repeated() {
     let forced = lose_answer(
         &proxy,
         "DELETE /v1/fences/a/lease?force",
-        client.force_release(&a),
+        client.force_release(&a, None),
     )
     .await;
     assert!(forced.unwrap_err().is_outcome_unknown());

@@ -166,7 +166,7 @@ async fn fences_and_rejections_are_shown(backend: GatewayBackend) {
     );
     assert_eq!(client.health().await.unwrap().status, "ready");
 
-    client.force_release(&a).await.unwrap();
+    client.force_release(&a, None).await.unwrap();
     assert!(client.check(&a, lease.token()).await.unwrap_err().is_stale());
     crate::support::eventually(crate::support::eventually::CONDITION_TIMEOUT, async || {
         let rejections: Vec<_> = client.rejections(Some(&a)).try_collect().await.unwrap();

@@ -80,7 +80,7 @@ async fn leader_that_loses_its_lease_steps_down() {
         connect(&url, None)
             .await
             .unwrap()
-            .force_release(&name("leader"))
+            .force_release(&name("leader"), None)
             .await
             .unwrap();
         happens("steps down").await;

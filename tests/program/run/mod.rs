@@ -434,7 +434,7 @@ async fn job_that_has_lost_its_lease_ends_although_standard_error_is_not_read() 
     let job = std::fs::read_to_string(terminal.file("begun")).unwrap();
     backend
         .locks
-        .force_release(&"nightly".parse().unwrap())
+        .force_release(&"nightly".parse().unwrap(), None)
         .await
         .unwrap();
     eventually(CONDITION_TIMEOUT, async || !is_alive(job.trim().parse().unwrap())).await;

@@ -74,7 +74,7 @@ pub async fn play(
             screen.step('B', "wants the lock, and waits until A's lease has expired")?;
         }
         Scenario::ForceRelease => {
-            client.force_release(&fence).await?;
+            client.force_release(&fence, None).await?;
             screen.step('A', "loses its lock: an operator releases it by force")?;
         }
     }

@@ -72,7 +72,7 @@ async fn check_complete<D: Database>(
         // Only the second attempt commits.
         forget_commit(lease).await?;
         commit(complete(lease).await?).await;
-        locks.force_release(&fence).await
+        locks.force_release(&fence, None).await
     };
     let forced = locks.once_for("nightly", "2026-12-28", work).await;
     assert!(matches!(forced, Ok(Run::Ran(()))), "{forced:?}");
@@ -86,7 +86,7 @@ async fn check_complete<D: Database>(
             if commits {
                 commit(complete(lease).await?).await;
             }
-            locks.force_release(&fence).await?;
+            locks.force_release(&fence, None).await?;
             lease.renew().await.unwrap_err();
             tokio::task::yield_now().await;
             has_gone_on.set(true);
@@ -188,7 +188,7 @@ async fn run_whose_write_a_failover_has_lost_is_not_done() {
     // No renewal notices the failover before the release.
     let options = RunOptions::new().ttl(Duration::from_secs(3600));
     let begin = async |fence: &str| {
-        let lease = locks.acquire_once_for_with(fence, DAY, options.clone());
+        let lease = locks.acquire_once_for(fence, DAY, options.clone());
         lease.await.unwrap().unwrap()
     };
     let complete = async |lease: &Lease| {

@@ -34,7 +34,7 @@ async fn run(locks: &Locks, time: &str) -> Option<SkipReason> {
 }
 
 async fn begin(locks: &Locks, time: &str) -> Lease {
-    let lease = locks.acquire_once_for("nightly", time, AcquireOptions::default());
+    let lease = locks.acquire_once_for("nightly", time, fencegate::RunOptions::new());
     lease.await.unwrap().unwrap()
 }
 
@@ -57,7 +57,13 @@ async fn only_a_success_stores_its_time() {
         drop(dropped);
         wait_for_releases().await;
         // Nor does a later lease of another kind store it.
-        let other = locks.acquire_once("nightly", Duration::from_millis(100), AcquireOptions::default());
+        let other = locks.acquire_with(
+            "nightly",
+            AcquireOptions {
+                once: Some(Duration::from_millis(100)),
+                ..Default::default()
+            },
+        );
         other.await.unwrap().finish(Outcome::Succeeded).await.unwrap();
         locks
             .acquire("nightly", CONDITION_TIMEOUT)
@@ -90,12 +96,12 @@ async fn time_outlives_its_fence_and_a_force_release() {
         assert_eq!(run(locks, DAY).await, Some(SkipReason::Done));
         // To end a run that hangs does not repeat the day before.
         let hanging = begin(locks, "2026-12-27").await;
-        locks.force_release(&fence).await.unwrap();
+        locks.force_release(&fence, None).await.unwrap();
         let finished = hanging.finish(Outcome::Succeeded).await;
         assert!(matches!(finished, Err(Error::LeaseLost)), "{finished:?}");
         assert_eq!(run(locks, DAY).await, Some(SkipReason::Done));
         assert_eq!(run(locks, "2026-12-27").await, None);
-        locks.force_release(&fence).await.unwrap();
+        locks.force_release(&fence, None).await.unwrap();
         assert_eq!(run(locks, DAY).await, Some(SkipReason::Done));
     }
 }

@@ -78,7 +78,7 @@ async fn force_release_forgets_only_times_in_the_future() {
             skip.starts_with("superseded") && skip.ends_with("force a release"),
             "{skip}"
         );
-        locks.force_release(&name("nightly")).await.unwrap();
+        locks.force_release(&name("nightly"), None).await.unwrap();
         assert_eq!(run(locks, "2020-01-01").await, Some(SkipReason::Done));
         assert_eq!(run(locks, "2020-01-02").await, None);
     }
@@ -153,7 +153,13 @@ async fn run_reads_few_of_the_successes_of_its_job() {
 async fn reservation_of_once_is_no_success_of_a_scheduled_time() {
     for backend in backends().await {
         let locks = &backend.locks;
-        let once = locks.acquire_once("nightly", Duration::from_secs(3600), AcquireOptions::default());
+        let once = locks.acquire_with(
+            "nightly",
+            AcquireOptions {
+                once: Some(Duration::from_secs(3600)),
+                ..Default::default()
+            },
+        );
         once.await.unwrap().finish(Outcome::Succeeded).await.unwrap();
         let skip = attempt(locks, DAY, RunOptions::new()).await;
         assert!(skip.starts_with("running: nightly is reserved"), "{skip}");

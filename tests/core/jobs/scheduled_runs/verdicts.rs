@@ -84,7 +84,7 @@ async fn check_verdict(
                 };
                 backend.store.transact(&transaction, None).await.unwrap();
             }
-            Step::LoseLease => locks.force_release(&fence).await.unwrap(),
+            Step::LoseLease => locks.force_release(&fence, None).await.unwrap(),
             Step::Release => _ = locks.release(&fence, &token).await.unwrap(),
         }
     }

@@ -90,7 +90,7 @@ async fn signal_or_a_lost_lease_stops_the_step_and_leaves_the_time_due() {
         if status == 76 {
             backend
                 .locks
-                .force_release(&"nightly".parse().unwrap())
+                .force_release(&"nightly".parse().unwrap(), None)
                 .await
                 .unwrap();
         } else {
