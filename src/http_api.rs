@@ -9,11 +9,13 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 #[cfg(feature = "gateway")]
 use utoipa::ToSchema;
 
+#[cfg(feature = "gateway")]
+use crate::store::{Operation, RecordInfo, WriteResult};
 use crate::{
     error::LockHolder,
     fence::{Fence, Holding, ScheduledTime, recent_times::TimeOutcome, rejections::StoredRejection},
     lease::DescribedFence,
-    store::{Operation, RecordInfo, Version, WriteResult},
+    store_types::Version,
 };
 
 /// The header that says whether the job has succeeded, in the response to a release that reports an outcome.
@@ -625,6 +627,7 @@ impl From<Holding> for HistoryEntry {
     }
 }
 
+#[cfg(feature = "gateway")]
 impl From<(Operation, WriteResult)> for OperationResult {
     fn from((operation, written): (Operation, WriteResult)) -> Self {
         let (table, key) = match &operation {
@@ -655,6 +658,7 @@ impl From<(ScheduledTime, TimeOutcome)> for ScheduledTimeInfo {
     }
 }
 
+#[cfg(feature = "gateway")]
 impl From<RecordInfo> for RecordEntry {
     fn from(record: RecordInfo) -> Self {
         Self {

@@ -46,7 +46,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs, clippy::match_bool)]
 #![cfg_attr(
-    not(all(feature = "postgres-base", feature = "sqlite-base")),
+    not(any(feature = "postgres-base", feature = "sqlite-base")),
     allow(
         dead_code,
         unused_imports,
@@ -57,6 +57,8 @@
 mod background_release;
 #[cfg(any(feature = "etcd", feature = "postgres-base"))]
 mod batches;
+#[cfg(feature = "axum")]
+mod caller_token;
 #[cfg(feature = "client-base")]
 pub mod client;
 mod clock;
@@ -70,18 +72,6 @@ mod fenced_pool;
 #[cfg(feature = "gateway")]
 #[allow(missing_docs, reason = "users of the library do not call it")]
 mod gateway;
-/// The part of the gateway that reads tokens and renders errors.
-#[cfg(all(feature = "axum", not(feature = "gateway")))]
-#[allow(dead_code, unused_imports, reason = "the gateway uses the rest")]
-mod gateway {
-    mod caller_token;
-    mod extract {
-        pub mod token;
-    }
-    mod problem;
-
-    pub use caller_token::CallerToken;
-}
 #[cfg(feature = "postgres-base")]
 mod guard;
 #[cfg(any(feature = "client-base", feature = "axum"))]
@@ -95,11 +85,24 @@ mod lock;
 mod name;
 #[cfg(any(feature = "client-base", feature = "gateway"))]
 mod overview;
+#[cfg(feature = "axum")]
+#[cfg_attr(
+    not(feature = "gateway"),
+    allow(dead_code, reason = "the gateway uses the rest")
+)]
+mod problem;
 mod retry;
 mod runtime;
 #[allow(dead_code, unused_imports, reason = "each feature uses a part of it")]
 mod server_url;
+#[cfg(feature = "store")]
 mod store;
+#[cfg(any(feature = "axum", feature = "client-base", feature = "store"))]
+#[cfg_attr(
+    not(feature = "store"),
+    allow(dead_code, unused_imports, reason = "the store uses the rest")
+)]
+mod store_types;
 mod text;
 #[cfg(any(
     feature = "etcd",
@@ -108,9 +111,17 @@ mod text;
 ))]
 mod tls_provider;
 mod token;
+#[cfg(feature = "axum")]
+#[cfg_attr(
+    not(feature = "gateway"),
+    allow(dead_code, reason = "the gateway uses the rest")
+)]
+mod token_header;
 mod url_scheme;
 
 pub use background_release::wait_for_releases;
+#[cfg(feature = "axum")]
+pub use caller_token::CallerToken;
 #[cfg(feature = "postgres-base")]
 pub use connect::connect_with;
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
@@ -127,8 +138,6 @@ pub use fence::{
     Database, Ending, FencedTransaction, Holding, Isolation, JobTransaction, Outcome, ScheduledTime,
     ScheduledTimeError,
 };
-#[cfg(feature = "axum")]
-pub use gateway::CallerToken;
 #[cfg(feature = "postgres-base")]
 pub use guard::{GuardedConnection, GuardedPool, GuardedTransaction};
 pub use lease::{AcquireOptions, DEFAULT_TTL, Lease, LeaseGroup, Locks, Run, RunOptions, Skip, SkipReason};
@@ -155,9 +164,10 @@ pub mod internal {
         lock
         #[cfg(any(feature = "client-base", feature = "gateway"))] overview
         retry
-        store
+        #[cfg(feature = "store")] store
         text
         token
+        #[cfg(feature = "gateway")] token_header
         url_scheme
     }
 }

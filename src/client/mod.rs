@@ -71,7 +71,7 @@ pub use crate::http_api::{
     DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HistoryEntry, HolderInfo,
     OperationResult, ProblemDetails, RecordEntry, RejectionInfo, ScheduledTimeInfo, ServerHealth,
 };
-pub use crate::store::{Condition, Record, RowKey, Value, Version, WrittenRows};
+pub use crate::store_types::{Condition, Record, RowKey, Value, Version, WrittenRows};
 pub use builder::ClientBuilder;
 pub use error::ClientError;
 pub use request::WriteOptions;

@@ -14,7 +14,7 @@ use crate::{
     http_api::WrittenRecord,
     lease::Lease,
     name::{FenceName, RecordKey},
-    store::{Condition, Record, Value, Version},
+    store_types::{Condition, Record, Value, Version},
     token::Token,
 };
 

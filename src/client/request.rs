@@ -9,7 +9,7 @@ use reqwest::{Method, RequestBuilder, StatusCode, header};
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, ProblemDetails, error::describe};
-use crate::{clock::Moment, http_api::SENT_PATH, retry::Backoff, store::Condition, token::Token};
+use crate::{clock::Moment, http_api::SENT_PATH, retry::Backoff, store_types::Condition, token::Token};
 
 /// Timeout of a request, in addition to the time that an acquisition waits.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     http_api::WrittenRow,
     name::FenceName,
-    store::{RowKey, Version, WrittenRows},
+    store_types::{RowKey, Version, WrittenRows},
     token::Token,
 };
 

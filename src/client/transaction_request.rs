@@ -14,7 +14,7 @@ use crate::{
         OperationKind, OperationRequest, RowOperationKind, RowOperationRequest, TransactionResult,
     },
     name::{FenceName, RecordKey},
-    store::{Condition, RowKey, Value},
+    store_types::{Condition, RowKey, Value},
     token::Token,
 };
 

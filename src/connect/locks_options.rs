@@ -1,6 +1,6 @@
 //! The options for opening [`Locks`].
 
-use super::{ConnectError, MAX_CONNECTIONS, POOL_SIZES, open_sources};
+use super::{ConnectError, MAX_CONNECTIONS, POOL_SIZES, UrlSource, open_locks};
 use crate::lease::Locks;
 
 /// Options for opening [`Locks`].
@@ -42,8 +42,11 @@ impl LocksOptions {
     /// # Cancel safety
     /// If you drop the future, nothing stays open. An SQLite file may already have been created.
     pub async fn connect(self, store: &str, locks: Option<&str>) -> Result<Locks, ConnectError> {
-        let sources = open_sources(store.into(), locks.map(Into::into), self.pool_size());
-        self.open(async { Ok(sources.await?.0) }).await
+        let store = UrlSource::from(store);
+        let locks = locks.map(UrlSource::from);
+        let connections = self.pool_size();
+        self.open(async move { Ok(open_locks(&store, locks, connections).await?.0) })
+            .await
     }
 
     /// Like [`connect_with`](crate::connect_with), with these options.

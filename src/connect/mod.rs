@@ -1,6 +1,8 @@
 //! Opening the database and the lock service that URLs name.
 
 mod locks_options;
+#[cfg(feature = "store")]
+mod with_store;
 
 use std::{
     ops::RangeInclusive,
@@ -9,10 +11,11 @@ use std::{
 };
 
 pub use self::locks_options::LocksOptions;
+#[cfg(feature = "store")]
+pub use self::with_store::{open, open_sources};
 pub use crate::server_url::UrlSource;
 use crate::{
-    database::DatabaseError, error::Error, fence::Fences, lease::Locks, lock::LockService, store::Store,
-    text, url_scheme,
+    database::DatabaseError, error::Error, fence::Fences, lease::Locks, lock::LockService, text, url_scheme,
 };
 
 /// The default size of the pool of connections to Postgres.
@@ -100,25 +103,6 @@ impl Locks {
     }
 }
 
-/// Like [`connect`], and also returns the store for the records in the same database.
-pub async fn open(store: &str, locks: Option<&str>) -> Result<(Locks, Arc<dyn Store>), ConnectError> {
-    open_sources(store.into(), locks.map(Into::into), MAX_CONNECTIONS).await
-}
-
-/// Like [`open`], with a pool of this many connections to Postgres. If a URL comes from a file, new
-/// connections get their login from that file.
-///
-/// If the server is short of connections, a pool of one closes its connection soon after each use.
-pub async fn open_sources(
-    store: UrlSource,
-    locks: Option<UrlSource>,
-    connections: u32,
-) -> Result<(Locks, Arc<dyn Store>), ConnectError> {
-    let service = open_service(locks, store.url()).await?;
-    let (fences, records) = open_database(store, connections).await?;
-    Ok((Locks::new(fences, service), records))
-}
-
 /// Validates both URLs as [`connect`] does, without contacting a server. It neither creates nor opens an
 /// SQLite file, so it cannot report errors of that file.
 pub async fn check(store: &str, locks: Option<&str>) -> Result<(), ConnectError> {
@@ -142,37 +126,53 @@ fn database_kind(url: &str) -> &str {
     }
 }
 
-#[cfg_attr(
-    not(feature = "postgres-base"),
-    allow(unused_variables, reason = "SQLite is a file")
-)]
-async fn open_database(
-    source: UrlSource,
-    connections: u32,
-) -> Result<(Arc<dyn Fences>, Arc<dyn Store>), ConnectError> {
-    let url = source.url();
-    match database_kind(url) {
-        #[cfg(feature = "postgres-base")]
-        "postgres" => {
-            let pool = open_postgres(source.clone(), connections)?;
-            let fences = crate::fence::postgres::PostgresFences::new(pool.clone());
-            Ok((
-                Arc::new(fences),
-                Arc::new(crate::store::postgres::PostgresStore::new(pool)),
-            ))
+/// The connections to a database, which its fences and its store share.
+enum OpenDatabase {
+    #[cfg(feature = "postgres-base")]
+    Postgres(crate::database::postgres::PrimaryPool),
+    #[cfg(feature = "sqlite-base")]
+    Sqlite(crate::database::sqlite::SqliteFile),
+}
+
+impl OpenDatabase {
+    #[cfg_attr(
+        not(feature = "postgres-base"),
+        allow(unused_variables, reason = "SQLite is a file")
+    )]
+    async fn open(source: &UrlSource, connections: u32) -> Result<Self, ConnectError> {
+        match database_kind(source.url()) {
+            #[cfg(feature = "postgres-base")]
+            "postgres" => Ok(Self::Postgres(open_postgres(source.clone(), connections)?)),
+            #[cfg(feature = "sqlite-base")]
+            "sqlite" => {
+                let path = sqlite_file(source.url()).ok_or(ConnectError::NoFile)?;
+                Ok(Self::Sqlite(
+                    crate::database::sqlite::SqliteFile::open(&path).await?,
+                ))
+            }
+            other => Err(ConnectError::StoreScheme(other.to_owned())),
         }
-        #[cfg(feature = "sqlite-base")]
-        "sqlite" => {
-            let path = sqlite_file(url).ok_or(ConnectError::NoFile)?;
-            let file = crate::database::sqlite::SqliteFile::open(&path).await?;
-            let fences = crate::fence::sqlite::SqliteFences::new(file.clone());
-            Ok((
-                Arc::new(fences),
-                Arc::new(crate::store::sqlite::SqliteStore::new(file, &path)),
-            ))
-        }
-        other => Err(ConnectError::StoreScheme(other.to_owned())),
     }
+
+    fn fences(&self) -> Arc<dyn Fences> {
+        match self {
+            #[cfg(feature = "postgres-base")]
+            Self::Postgres(pool) => Arc::new(crate::fence::postgres::PostgresFences::new(pool)),
+            #[cfg(feature = "sqlite-base")]
+            Self::Sqlite(file) => Arc::new(crate::fence::sqlite::SqliteFences::new(file.clone())),
+        }
+    }
+}
+
+/// Opens the database and the lock service. Returns their locks, and the database.
+async fn open_locks(
+    store: &UrlSource,
+    locks: Option<UrlSource>,
+    connections: u32,
+) -> Result<(Locks, OpenDatabase), ConnectError> {
+    let service = open_service(locks, store.url()).await?;
+    let database = OpenDatabase::open(store, connections).await?;
+    Ok((Locks::new(database.fences(), service), database))
 }
 
 #[cfg(feature = "postgres-base")]

@@ -2,8 +2,8 @@
 //!
 //! It is stateless: any number of gateways can serve the same database and lock service.
 //!
-//! A request passes `middleware` and `auth`, and then reaches a handler in `api`. `problem` turns errors into
-//! responses.
+//! A request passes `middleware` and `auth`, and then reaches a handler in `api`. `crate::problem` turns
+//! errors into responses.
 //!
 //! If a client disconnects, its write goes on, because half a write helps no client. Its lease request is
 //! cancelled, because a lease without a client would lock out all others.
@@ -11,7 +11,6 @@
 mod accept_queue;
 mod api;
 pub mod auth;
-mod caller_token;
 mod cleanup;
 mod config;
 mod connection_limit;
@@ -23,7 +22,6 @@ mod gateway_url;
 mod metrics;
 mod middleware;
 mod openapi;
-mod problem;
 mod protection_check;
 mod proxy_nonce;
 mod referenced_file;
@@ -37,20 +35,19 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub use caller_token::CallerToken;
 pub use config::Config;
 pub use gateway_url::GatewayUrl;
 pub use referenced_file::ReferencedFileError;
 pub use server::{ServeError, serve};
 #[doc(hidden)]
 pub use {
+    crate::problem::types::PROBLEM_TYPES,
     api::OPENAPI_JSON,
-    extract::{conditions, path, token},
+    extract::{conditions, path},
     metrics::{METRICS, Metric, MetricKind, count_dropped_log_line},
-    problem::types::PROBLEM_TYPES,
 };
 
-use crate::{database::DatabaseError, error::Error, lease::Locks, store::Store};
+use crate::{database::DatabaseError, error::Error, lease::Locks, problem, store::Store};
 use api::HealthState;
 use auth::{AuthenticatedClient, Rights};
 use connection_limit::ConnectionLimit;

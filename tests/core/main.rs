@@ -2,7 +2,7 @@
 //!
 //! With the features `postgres` and `sqlite` alone they need no other lock service:
 //!
-//!     cargo test --no-default-features --features postgres,sqlite --test core
+//!     cargo test --no-default-features --features postgres,sqlite,store --test core
 //!
 //! CONTRIBUTING.md lists the tests of each promise.
 

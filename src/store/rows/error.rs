@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::store::Version;
+use crate::store::{Version, Violation};
 
 /// Why rows could not be written or read, or a function not called. Nothing was changed.
 ///
@@ -60,19 +60,6 @@ pub enum RowError {
     /// The response would be longer than the gateway allows.
     #[error("the result has more than {0} bytes as JSON")]
     TooLong(usize),
-}
-
-/// What is wrong with a request, for people and for programs.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Violation {
-    /// The cause in words.
-    pub message: String,
-    /// The column, or the argument of a function.
-    pub column: Option<String>,
-    /// The constraint.
-    pub constraint: Option<String>,
-    /// The error code, if Postgres has raised the error.
-    pub sqlstate: Option<String>,
 }
 
 impl Violation {

@@ -5,7 +5,6 @@ mod error;
 mod fence_source;
 mod finding;
 mod function;
-mod key;
 mod query;
 mod result_memory;
 mod row_store;
@@ -17,11 +16,10 @@ use serde_json::value::RawValue;
 
 pub use self::{
     columns::{Columns, Members, RowBatch},
-    error::{RowError, Violation},
+    error::RowError,
     fence_source::FenceSource,
     finding::{FindingEffect, ServedFinding},
     function::{Function, FunctionCall, FunctionFence},
-    key::RowKey,
     query::{Filter, Predicate, RowPage, RowQuery, SortColumn},
     result_memory::ResultMemory,
     row_store::RowStore,
@@ -29,6 +27,7 @@ pub use self::{
 };
 use super::{Condition, Version, WriteResult};
 use crate::name::FenceName;
+pub use crate::store_types::{RowKey, Violation, WrittenRows};
 
 /// A table or a function that a request uses.
 #[derive(Debug, Clone, Copy)]
@@ -145,18 +144,6 @@ pub enum Resolution {
     Merge,
     /// Leaves the row as it is.
     Ignore,
-}
-
-/// The numbers of rows that a bulk write has inserted and updated. Duplicates that were ignored count as
-/// neither.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[cfg_attr(feature = "gateway", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct WrittenRows {
-    /// The number of new rows.
-    pub inserted: usize,
-    /// The number of rows that existed, and were updated.
-    pub updated: usize,
 }
 
 /// A row that was read.

@@ -319,7 +319,7 @@ async fn guard_of_several_leases_or_of_a_token_stops_with_the_first_loss() {
     let guards = [leases.guard(&pool), GuardedPool::new(&pool, b.fence(), b.token())];
     guards[0].execute("select add_entry(1)").await.unwrap();
     guards[1].execute("select add_entry(2)").await.unwrap();
-    backend.locks.force_release(b.fence()).await.unwrap();
+    backend.locks.force_release(b.fence(), None).await.unwrap();
     for db in &guards {
         assert_loss(db.execute("select add_entry(3)").await.unwrap_err());
     }

@@ -18,7 +18,7 @@ async fn lease_is_lost_by_its_deadline_when_the_database_is_silent() {
     let ended = timeout(lease.ttl() + Duration::from_secs(1), work).await;
     assert!(matches!(
         ended.expect("the work outlasts its lease"),
-        Err(Error::LeaseLost)
+        Err(fencegate::Error::LeaseLost)
     ));
 }
 

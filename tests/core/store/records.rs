@@ -140,7 +140,7 @@ async fn expired_token_writes_until_the_next_lease() {
         backend.put("f", &token, "a", "one").await.unwrap();
         let next = backend.grant("f").await;
         let renewal = backend.locks.renew(&name("f"), &token).await;
-        assert!(matches!(renewal, Err(Error::LeaseLost)));
+        assert!(matches!(renewal, Err(fencegate::Error::LeaseLost)));
         assert_stale(
             backend.put("f", &token, "a", "two").await,
             &token,

@@ -175,7 +175,7 @@ impl AcquireCommand {
             ttl: self.ttl,
             wait: self.wait,
             label: self.label.unwrap_or_else(user_and_host),
-            nonce: None,
+            ..AcquireOptions::default()
         };
         let is_retry = false;
         let grant = backend.acquire(fence, LeaseKind::Plain, options, is_retry).await;

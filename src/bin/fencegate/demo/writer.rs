@@ -43,7 +43,7 @@ impl WriterTask {
             ttl: self.ttl,
             wait: self.ttl * 2 + Duration::from_secs(20),
             label: format!("demo writer {}", self.name),
-            nonce: None,
+            ..AcquireOptions::default()
         };
         loop {
             let mut lease = client.acquire_grant(fence, &options).await?;

@@ -7,7 +7,7 @@ mod verdicts;
 use std::time::Duration;
 
 use fencegate::{
-    AcquireOptions, Ending, Error, Lease, Locks, Outcome, Run, ScheduledTime, SkipReason,
+    AcquireOptions, Ending, Error, Lease, Locks, Outcome, Run, RunOptions, ScheduledTime, SkipReason,
     internal::lease::LeaseKind,
 };
 use futures::future::join_all;
@@ -34,7 +34,7 @@ async fn run(locks: &Locks, time: &str) -> Option<SkipReason> {
 }
 
 async fn begin(locks: &Locks, time: &str) -> Lease {
-    let lease = locks.acquire_once_for("nightly", time, fencegate::RunOptions::new());
+    let lease = locks.acquire_once_for("nightly", time, RunOptions::new());
     lease.await.unwrap().unwrap()
 }
 

@@ -6,7 +6,7 @@ use axum::{
 };
 
 use crate::{
-    gateway::problem::{ApiError, types::*},
+    problem::{ApiError, types::*},
     token::{Token, TokenError},
 };
 
@@ -43,7 +43,7 @@ pub fn read(headers: &HeaderMap) -> Result<Option<FencingToken>, ApiError> {
 }
 
 /// Returns the text of the header.
-pub(in crate::gateway) fn read_text(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
+pub(crate) fn read_text(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let mut values = headers
         .get_all(FENCING_TOKEN)
         .iter()
@@ -67,7 +67,7 @@ pub(in crate::gateway) fn read_text(headers: &HeaderMap) -> Result<Option<&str>,
     Ok(Some(text))
 }
 
-pub(in crate::gateway) fn required<T>(token: Option<T>) -> Result<T, ApiError> {
+pub(crate) fn required<T>(token: Option<T>) -> Result<T, ApiError> {
     token.ok_or_else(|| {
         ApiError::new(
             TOKEN_REQUIRED,

@@ -6,15 +6,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::{
-    extract::token,
-    problem::{ApiError, types::TOKEN_MALFORMED},
-};
 use crate::{
     error::{Error, RefusalReason},
     fence::{Database, FencedTransaction, Isolation},
     name::FenceName,
+    problem::{ApiError, types::TOKEN_MALFORMED},
     token::{Token, TokenError},
+    token_header,
 };
 
 /// The most tokens in one header. Each may cost a request to the database.
@@ -120,7 +118,7 @@ impl CallerToken {
     }
 
     fn read(headers: &HeaderMap) -> Result<Self, ApiError> {
-        let texts = token::required(token::read_text(headers)?)?.split_ascii_whitespace();
+        let texts = token_header::required(token_header::read_text(headers)?)?.split_ascii_whitespace();
         let tokens: Vec<Token> = texts
             .take(MAX_TOKENS + 1)
             .map(str::parse)

@@ -1,8 +1,7 @@
 //! Converts the library's errors into problems.
 //!
 //! Error messages of databases and lock services go to the log, and not into the problem. The exceptions are
-//! fencegate's own messages, such as that of `LockedElsewhere`, and what Postgres says about a client's own
-//! row. The latter goes to the client, and never to the log if it may quote the row's values.
+//! fencegate's own messages, such as that of `LockedElsewhere`.
 
 use super::{ApiError, PENDING_WRITE_ADVICE, types::*};
 use crate::{
@@ -11,7 +10,6 @@ use crate::{
     lease::LOCK_WITHOUT_TOKEN,
     lock::admission::OVERLOADED,
     name::NameError,
-    store::{MergeError, RowError, StoreError},
     token::TokenError,
 };
 
@@ -94,97 +92,6 @@ impl From<crate::lease::Skip> for ApiError {
     }
 }
 
-impl From<StoreError> for ApiError {
-    fn from(error: StoreError) -> Self {
-        let detail = error.to_string();
-        match error {
-            StoreError::Refused(refusal) => Self::from(&*refusal),
-            StoreError::Condition { .. } => Self::new(VERSION_MISMATCH, detail),
-            StoreError::TokenMissing(fence) => Self::new(TOKEN_REQUIRED, detail).fence(&fence),
-            StoreError::NotScheduled => Self::new(BODY_MALFORMED, detail),
-            StoreError::AlreadyCompleted => Self::new(ALREADY_COMPLETED, detail),
-            StoreError::KeyReused => Self::new(KEY_REUSED, detail),
-            StoreError::KeyInFlight => Self::new(KEY_IN_FLIGHT, detail),
-            StoreError::Distributed(_) => Self::new(NOT_READY, &detail).cause(detail),
-            StoreError::Merge(error) => error.into(),
-            StoreError::Row(error) => error.into(),
-            StoreError::Operation { index, fence, error } => {
-                Self::from(*error).operation(index).fence(&fence)
-            }
-            StoreError::BulkRow { index, error } => {
-                let mut error = Self::from(*error);
-                error.0.row_index = Some(index);
-                error
-            }
-            StoreError::Locked => Self::new(
-                STORE_BUSY,
-                format!("{detail}, and nothing was changed: try again"),
-            ),
-            StoreError::TimedOut => Self::timed_out("--write-timeout"),
-            StoreError::Cancelled(_) => Self::new(
-                STATEMENT_CANCELLED,
-                "the statement was cancelled by statement_timeout or by an administrator, and nothing was \
-                 changed",
-            )
-            .cause(detail),
-            StoreError::Unconfirmed(_) => Self::new(
-                OUTCOME_UNKNOWN,
-                "the database did not confirm the commit. The statement is over, so a read shows the result. \
-                 If the request had an Idempotency-Key, you can also repeat it with the same key",
-            )
-            .over()
-            .cause(detail),
-            StoreError::TooManyResults => Self::new(TOO_MANY_BODIES, format!("{detail}: try again later")),
-            StoreError::Database(error) => error.into(),
-        }
-    }
-}
-
-impl From<RowError> for ApiError {
-    fn from(error: RowError) -> Self {
-        let problem = match error {
-            RowError::Unusable { .. } => {
-                let detail = "the table or function cannot be served: the gateway's log has the remedy";
-                return Self::new(NOT_READY, detail).cause(error);
-            }
-            RowError::TooLong(_) => {
-                return Self::new(
-                    NOT_ALLOWED,
-                    format!("{error}: start the gateway with a larger --max-value"),
-                );
-            }
-            RowError::UnknownSetting(_) => {
-                let detail = "a row security policy, a default or a function reads a setting that the \
-                    gateway does not set: its log has the name. Limit such a policy to other roles, and add \
-                    a policy for the gateway's database role";
-                return Self::new(INTERNAL, detail).cause(error);
-            }
-            RowError::ReadOnly => NOT_ALLOWED,
-            RowError::Absent => ROW_NOT_FOUND,
-            RowError::Condition { .. } => VERSION_MISMATCH,
-            RowError::OtherFence(_) => FENCE_MISMATCH,
-            RowError::Invalid(_) | RowError::Exhausted(_) => ROW_INVALID,
-            RowError::Constraint(_) | RowError::Duplicate(_) | RowError::Skipped => ROW_REFUSED,
-            RowError::Forbidden(_) => ROW_FORBIDDEN,
-        };
-        let mut problem = Self::new(problem, error.to_string());
-        problem.0.violation = error.violation().cloned().unwrap_or_default();
-        problem
-    }
-}
-
-impl From<MergeError> for ApiError {
-    fn from(error: MergeError) -> Self {
-        let problem = match error {
-            MergeError::Patch(_) => BODY_MALFORMED,
-            MergeError::Absent => RECORD_NOT_FOUND,
-            MergeError::NotJson => RECORD_NOT_JSON,
-            MergeError::TooLong { .. } => BODY_TOO_LARGE,
-        };
-        Self::new(problem, error.to_string())
-    }
-}
-
 impl From<DatabaseError> for ApiError {
     fn from(error: DatabaseError) -> Self {
         let (problem, detail) = match &error {
@@ -233,7 +140,7 @@ impl From<DatabaseError> for ApiError {
 impl ApiError {
     /// Converts the error of an acquisition, a renewal or a release. The client may retry these requests even
     /// if they have succeeded.
-    pub(in crate::gateway) fn of_lease(error: Error) -> Self {
+    pub(crate) fn of_lease(error: Error) -> Self {
         match error {
             // The lock service may have done its part.
             Error::Database(error @ (DatabaseError::OutcomeUnknown(_) | DatabaseError::Unavailable(_))) => {

@@ -5,7 +5,9 @@
 
 mod conversions;
 mod response;
-pub(super) mod types;
+#[cfg(feature = "gateway")]
+mod store_errors;
+pub(crate) mod types;
 
 use std::{fmt, time::Duration};
 
@@ -13,13 +15,13 @@ use axum::http::HeaderName;
 
 use crate::{
     database::SqlState, error::LockHolder, fence::MisplacedToken, http_api::FailedLine, lease::SkipReason,
-    name::FenceName, store::Violation,
+    name::FenceName, store_types::Violation,
 };
-pub(super) use types::ProblemType;
+pub(crate) use types::ProblemType;
 
 /// The advice for a write that may still commit. A read alone does not show the outcome, because the commit
 /// can follow it.
-pub(super) const PENDING_WRITE_ADVICE: &str = "if the request had an Idempotency-Key, repeat it with the \
+pub(crate) const PENDING_WRITE_ADVICE: &str = "if the request had an Idempotency-Key, repeat it with the \
     same key. Otherwise release the lease and acquire a new one, and only then read whether the write \
     has happened";
 
@@ -57,7 +59,7 @@ struct ErrorParts {
 }
 
 impl ApiError {
-    pub(super) fn new(problem: ProblemType, detail: impl Into<String>) -> Self {
+    pub(crate) fn new(problem: ProblemType, detail: impl Into<String>) -> Self {
         Self(Box::new(ErrorParts {
             problem,
             detail: detail.into(),
@@ -80,7 +82,7 @@ impl ApiError {
     }
 
     /// An error inside the gateway. The client sees the request id only.
-    pub(super) fn internal(cause: impl fmt::Display) -> Self {
+    pub(crate) fn internal(cause: impl fmt::Display) -> Self {
         Self::new(
             types::INTERNAL,
             "the gateway's log has the cause, under the request id",
@@ -89,7 +91,7 @@ impl ApiError {
     }
 
     /// Adds a cause, which only the log shows.
-    pub(super) fn cause(mut self, cause: impl fmt::Display) -> Self {
+    pub(crate) fn cause(mut self, cause: impl fmt::Display) -> Self {
         self.0.cause = Some(cause.to_string());
         self
     }
@@ -101,13 +103,13 @@ impl ApiError {
     }
 
     /// Names the fence that the error is about. The default is the fence in the path.
-    pub(super) fn fence(mut self, fence: &FenceName) -> Self {
+    pub(crate) fn fence(mut self, fence: &FenceName) -> Self {
         self.0.fence = Some(fence.to_string());
         self
     }
 
     /// Replaces the detail if the token belongs to another fence.
-    pub(super) fn misplaced(mut self, token: Option<MisplacedToken>) -> Self {
+    pub(crate) fn misplaced(mut self, token: Option<MisplacedToken>) -> Self {
         if let Some(token) = token {
             self.0.detail = token.to_string();
         }
@@ -116,7 +118,7 @@ impl ApiError {
 
     /// Moves the refusal of a protected table from the detail to the log. The request's own tokens were
     /// admitted, so that message names the fence of another row, which may be another tenant's.
-    pub(super) fn hide_other_fence(mut self) -> Self {
+    pub(crate) fn hide_other_fence(mut self) -> Self {
         const REPLACEMENT: &str = "a cascade, a trigger or a function wrote to a protected table under \
             another fence, which the gateway's log names";
         let parts = &mut *self.0;
@@ -129,50 +131,50 @@ impl ApiError {
     }
 
     /// Adds sentences to the detail.
-    pub(super) fn append(mut self, text: &str) -> Self {
+    pub(crate) fn append(mut self, text: &str) -> Self {
         self.0.detail = format!("{}. {text}", self.0.detail);
         self
     }
 
     /// Sets the pause in `Retry-After`, which only retryable problems have. It is clamped to 1 to 10 seconds.
-    pub(super) fn retry_after(mut self, pause: Duration) -> Self {
+    pub(crate) fn retry_after(mut self, pause: Duration) -> Self {
         self.0.retry_after = Some(pause);
         self
     }
 
     /// Sets the one extra header of the response.
-    pub(super) fn header(mut self, name: HeaderName, value: &'static str) -> Self {
+    pub(crate) fn header(mut self, name: HeaderName, value: &'static str) -> Self {
         self.0.header = Some((name, value));
         self
     }
 
     /// Names the operation of a transaction that the error is about.
-    pub(super) fn operation(mut self, index: usize) -> Self {
+    pub(crate) fn operation(mut self, index: usize) -> Self {
         self.0.detail = format!("operation {index}: {}", self.0.detail);
         self
     }
 
     /// Names the line of a bulk write that the error is about.
-    pub(super) fn line(mut self, number: usize) -> Self {
+    pub(crate) fn line(mut self, number: usize) -> Self {
         self.0.detail = format!("line {number}: {}", self.0.detail);
         self.0.line = Some(number);
         self
     }
 
     /// Names the element of a JSON array that the error is about, from 1.
-    pub(super) fn element(mut self, number: usize) -> Self {
+    pub(crate) fn element(mut self, number: usize) -> Self {
         self.0.detail = format!("element {number}: {}", self.0.detail);
         self.0.line = Some(number);
         self
     }
 
     /// The index of the row of a bulk write that the error is about.
-    pub(super) fn row_index(&self) -> Option<usize> {
+    pub(crate) fn row_index(&self) -> Option<usize> {
         self.0.row_index
     }
 
     /// The error of a statement that was cancelled at the limit that this flag sets.
-    pub(super) fn timed_out(flag: &str) -> Self {
+    pub(crate) fn timed_out(flag: &str) -> Self {
         let detail = format!(
             "the statement did not finish within the gateway's {flag}, and nothing was changed: make it faster, \
              or raise that limit"
@@ -181,7 +183,7 @@ impl ApiError {
     }
 
     /// Adds what a bulk write of records had done when the error ended it.
-    pub(super) fn interrupted(mut self, written: usize, failed: Vec<FailedLine>, last_line: usize) -> Self {
+    pub(crate) fn interrupted(mut self, written: usize, failed: Vec<FailedLine>, last_line: usize) -> Self {
         let progress = match last_line {
             0 => "No line was executed".into(),
             _ => format!(
@@ -199,25 +201,25 @@ impl ApiError {
         self
     }
 
-    pub(super) fn detail(&self) -> &str {
+    pub(crate) fn detail(&self) -> &str {
         &self.0.detail
     }
 
-    pub(super) fn problem(&self) -> &ProblemType {
+    pub(crate) fn problem(&self) -> &ProblemType {
         &self.0.problem
     }
 
-    pub(super) fn log_cause(&self) -> Option<&str> {
+    pub(crate) fn log_cause(&self) -> Option<&str> {
         self.0.cause.as_deref()
     }
 
     /// Number of the refused token.
-    pub(super) fn presented(&self) -> Option<i64> {
+    pub(crate) fn presented(&self) -> Option<i64> {
         self.0.presented
     }
 
     /// Number of the current token.
-    pub(super) fn current(&self) -> Option<i64> {
+    pub(crate) fn current(&self) -> Option<i64> {
         self.0.current
     }
 }

@@ -11,7 +11,7 @@ use crate::http_api::{HolderInfo, ProblemDetails};
 impl ApiError {
     /// Renders the response. `fence` is the fence in the path, and `headers` are those that the response
     /// already has.
-    pub(in crate::gateway) fn render(
+    pub(crate) fn render(
         &self,
         fence: Option<&str>,
         request_id: Option<&str>,
