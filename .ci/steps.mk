@@ -185,7 +185,7 @@ clippy:
 # The library with only Postgres, and the core's tests with only the features that they declare.
 features:
 	cargo clippy --no-default-features --features postgres-base -- -D warnings
-	cargo check --no-default-features --features postgres,sqlite --test core
+	cargo check --no-default-features --features postgres,sqlite,store --test core
 
 # Each feature by itself, as somebody may take just that one, and none at all.
 FEATURES := etcd zookeeper zookeeper-tls redis postgres-base postgres sqlite-base sqlite axum gateway client-base client cli otel
