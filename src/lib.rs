@@ -46,11 +46,11 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs, clippy::match_bool)]
 #![cfg_attr(
-    not(any(feature = "postgres-base", feature = "sqlite-base")),
+    not(feature = "postgres-base"),
     allow(
         dead_code,
         unused_imports,
-        reason = "without a database, much of what databases share is unused"
+        reason = "much of what the databases share is used only by Postgres"
     )
 )]
 

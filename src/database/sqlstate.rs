@@ -183,6 +183,7 @@ impl SqlClass {
     }
 
     /// Returns whether the cause is an outage, a lock or the transaction, and not the statement's values.
+    #[cfg(feature = "store")]
     pub(crate) fn is_transient(self) -> bool {
         self.is_outage()
             || matches!(

@@ -102,7 +102,6 @@ fn with_meaning(error: sqlx::Error, meaning: DatabaseError) -> sqlx::Error {
 
 impl Error {
     /// Returns this error as one of sqlx, which an executor has to return. `?` converts it back.
-    #[cfg_attr(not(feature = "postgres-base"), allow(dead_code))]
     pub(crate) fn into_sqlx(self) -> sqlx::Error {
         match self {
             Self::Sql(error) => error,

@@ -97,6 +97,7 @@ impl ScheduledTime {
         }
     }
 
+    #[cfg(feature = "sqlite-base")]
     pub(crate) fn microseconds(self) -> i64 {
         i64::try_from(self.0.unix_timestamp_nanos() / 1000).expect("the range was checked")
     }

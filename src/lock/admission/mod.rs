@@ -149,6 +149,7 @@ impl Admission {
     }
 
     /// Returns the number of acquisitions that wait for a turn.
+    #[cfg(any(feature = "gateway", test))]
     pub(crate) fn queue_length(&self) -> usize {
         self.load().waiting
     }

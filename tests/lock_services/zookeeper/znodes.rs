@@ -61,7 +61,7 @@ async fn only_the_holder_of_an_external_lock_is_confirmed() {
         (Some(first_czxid), true, Some(1))
     );
     assert!(matches!(
-        locks.force_release(&fence()).await,
+        locks.force_release(&fence(), None).await,
         Err(Error::ExternalLock(_))
     ));
 

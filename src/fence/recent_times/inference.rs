@@ -1,4 +1,4 @@
-//! What became of a job's latest scheduled times.
+//! Infers a job's latest scheduled times from its history.
 //!
 //! fencegate is no scheduler, and sees only the times for which a run began. It infers the missing ones from
 //! the usual interval between those. This code serves SQLite. Postgres has
@@ -8,46 +8,20 @@ use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 
-use super::{Ending, Fences, RunState, ScheduledTime};
-use crate::{error::Error, name::FenceName};
+use super::TimeOutcome;
+use crate::{
+    error::Error,
+    fence::{Ending, Fences, RunState, ScheduledTime},
+    name::FenceName,
+};
 
 const MAX_TIMES: usize = 30;
 
 /// How many entries of the history are read. It keeps up to this many of a fence for each outcome.
 const MAX_LEASES: u32 = 100;
 
-/// What became of a scheduled time. If it had several runs, the greatest value counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TimeOutcome {
-    /// No run is recorded.
-    Missing,
-    /// Its runs failed, expired, or were released by force.
-    Failed,
-    /// A run holds the fence.
-    Running,
-    /// A run has succeeded.
-    Succeeded,
-}
-
-impl TimeOutcome {
-    /// The name in responses.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Missing => "missing",
-            Self::Failed => "failed",
-            Self::Running => "running",
-            Self::Succeeded => "succeeded",
-        }
-    }
-
-    pub(super) fn from_name(name: &str) -> Option<Self> {
-        let all = [Self::Missing, Self::Failed, Self::Running, Self::Succeeded];
-        all.into_iter().find(|outcome| outcome.as_str() == name)
-    }
-}
-
 /// Returns the latest scheduled times of a job, oldest first.
-pub(super) async fn read(
+pub(in crate::fence) async fn read(
     fences: &dyn Fences,
     fence: &FenceName,
 ) -> Result<Vec<(ScheduledTime, TimeOutcome)>, Error> {
