@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 85;
+    revision constant int := 86;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1321,7 +1321,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 85$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 86$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -2542,7 +2542,7 @@ $file$;
 -- sql/history/recent_times.sql
 execute $file$
 -- Returns a job's latest 30 scheduled times, and their outcomes: succeeded, running, failed or missing.
--- Missing times are inferred from the median interval. src/fence/recent_times.rs does the same for SQLite.
+-- Missing times are inferred from the median interval. src/fence/recent_times/ does the same for SQLite.
 create or replace function fencegate.recent_times(fence text)
     returns table (scheduled_for timestamptz, outcome text)
     language plpgsql stable security definer set search_path = pg_catalog, pg_temp

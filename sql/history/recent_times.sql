@@ -1,5 +1,5 @@
 -- Returns a job's latest 30 scheduled times, and their outcomes: succeeded, running, failed or missing.
--- Missing times are inferred from the median interval. src/fence/recent_times.rs does the same for SQLite.
+-- Missing times are inferred from the median interval. src/fence/recent_times/ does the same for SQLite.
 create or replace function fencegate.recent_times(fence text)
     returns table (scheduled_for timestamptz, outcome text)
     language plpgsql stable security definer set search_path = pg_catalog, pg_temp

@@ -76,7 +76,7 @@ async fn write_with_token(pool: &PgPool, token: &Token) -> [Result<(), Error>; 4
     let fence = name("f");
     let guarded = GuardedPool::new(pool, &fence, token);
     let in_transaction = async {
-        let mut transaction = FencedTransaction::begin(pool, &fence, token).await?;
+        let mut transaction = FencedTransaction::begin(pool, &fence, token, Default::default()).await?;
         transaction.execute(INSERT).await?;
         transaction.commit().await
     };
