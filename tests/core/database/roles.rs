@@ -442,7 +442,7 @@ async fn login_with_an_assumed_role_ends_its_own_stalled_writers() {
         stalled.assert_terminated().await;
 
         let mut stalled = stall(enter).await;
-        locks.force_release(&"f".parse().unwrap(), None).await.unwrap();
+        locks.force_release("f", None).await.unwrap();
         stalled.assert_terminated().await;
     }
 }

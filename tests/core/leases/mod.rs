@@ -106,7 +106,7 @@ async fn lease_is_lost_when_the_database_is_silent() {
         is_finished.store(true, Ordering::Relaxed);
     };
     let lost = lease.run(work).await.unwrap_err();
-    assert!(lost.is_lost() && !is_finished.load(Ordering::Relaxed));
+    assert!(matches!(lost, Error::LeaseLost) && !is_finished.load(Ordering::Relaxed));
     assert!(lease.is_lost() && lease.cancelled().is_cancelled());
     // It stays lost, though the database answers again.
     proxy.resume();

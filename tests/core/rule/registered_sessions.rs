@@ -149,10 +149,7 @@ async fn ordinary_role_terminates_its_reset_session_and_others_learn_the_grant()
     let (holder, _) = reset_session(&app).await;
     let owner = database.replace("postgres@", "owner@");
     let operator = fencegate::connect(&owner, None).await.unwrap();
-    let error = operator
-        .force_release(&"f".parse().unwrap(), None)
-        .await
-        .unwrap_err();
+    let error = operator.force_release("f", None).await.unwrap_err();
     assert!(
         error.to_string().contains("grant pg_signal_backend to owner"),
         "{error}"

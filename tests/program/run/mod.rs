@@ -432,11 +432,7 @@ async fn job_that_has_lost_its_lease_ends_although_standard_error_is_not_read() 
     let mut run = terminal.command(run).stderr(writer).spawn().unwrap();
     terminal.until("begun").await;
     let job = std::fs::read_to_string(terminal.file("begun")).unwrap();
-    backend
-        .locks
-        .force_release(&"nightly".parse().unwrap(), None)
-        .await
-        .unwrap();
+    backend.locks.force_release("nightly", None).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || !is_alive(job.trim().parse().unwrap())).await;
     // The explanation is late, but not lost.
     let output = std::io::read_to_string(&mut reader).unwrap();

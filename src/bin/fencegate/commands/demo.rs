@@ -96,7 +96,7 @@ impl DemoCommand {
         let (locks, store) = connect::open(url, self.locks.as_deref()).await?;
         store.migrate().await.with_context(|| store.describe())?;
         // Fails with the name of a lock service that does not answer, before a writer waits for it.
-        locks.status(&"demo:check".parse()?).await?;
+        locks.status("demo:check").await?;
         let observer = match &self.locks {
             Some(url) => LockObserver::connect(url).await?,
             None => None,

@@ -88,11 +88,7 @@ async fn signal_or_a_lost_lease_stops_the_step_and_leaves_the_time_due() {
         let mut run = terminal.start(&format!("{RUN} --grace 1h -- sh job"));
         terminal.until("orphaned").await;
         if status == 76 {
-            backend
-                .locks
-                .force_release(&"nightly".parse().unwrap(), None)
-                .await
-                .unwrap();
+            backend.locks.force_release("nightly", None).await.unwrap();
         } else {
             run.signal(Signal::TERM);
         }
