@@ -10,6 +10,7 @@ import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import psycopg
 import pytest
@@ -410,3 +411,45 @@ def test_stop_ends_the_wait_of_a_candidate(gateways: Variables, fence: str) -> N
             stop.set()
             assert candidate.result(30) is None  # The gateway would respond only after 50 seconds.
         assert Client(gateway=gateways["etcd"]).lock(fence, wait=60).acquire().release()
+
+
+def test_redirect_is_not_followed(fence: str) -> None:
+    paths = []
+
+    class Redirect(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            paths.append(self.path)
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(307)
+            self.send_header("Location", f"{url}/moved{self.path}")
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Redirect) as server:
+        url = f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        with pytest.raises(fencegate.GatewayError, match="307: check its URL"):
+            Client(gateway=url).lock(fence).acquire(guard=False)
+        server.shutdown()
+    assert paths == [f"/v1/fences/{fence}/lease"]
+
+
+def test_job_whose_gateway_is_gone_until_the_expiry(gateways: Variables, fence: str, sql: Sql) -> None:
+    with Network(gateways["etcd"]) as network:
+        locks = Client(gateway=network.url)
+
+        def outlast_lease(lease: fencegate.Lease) -> None:
+            network.go_down()
+            eventually(lambda: lease.lost)
+
+        with pytest.raises(LeaseLost):
+            locks.once_for(f"{fence}-stopped", 0, outlast_lease, ttl=3)
+
+        def is_cut_off_after_success() -> bool:
+            if is_done := sql("select fencegate.done_for(%s) is not null", fence):
+                network.go_down()
+            return bool(is_done)
+
+        network.come_back()
+        network.loses_answer = is_cut_off_after_success
+        with pytest.raises(fencegate.OutcomeUnknown, match="no verdict"):
+            locks.once_for(fence, 0, list, ttl=3)

@@ -69,7 +69,7 @@ def test_once_as_a_decorator_of_async_work(fence: str) -> None:
         return fencegate.held()[0].name
 
     results = [asyncio.run(bill(customer)) for customer in (1, 2, 1)]
-    assert results == [Once(True, fence + ":1"), Once(True, fence + ":2"), Once(False)]
+    assert results == [Once(True, fence + ":1"), Once(True, fence + ":2"), Once(False, reason="done")]
 
 
 JOBS, TICKS = 10, 5

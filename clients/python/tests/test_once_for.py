@@ -261,17 +261,15 @@ def test_outage_that_lasts_for_the_period_is_an_error(fence):
         Client(network.url).once(fence, 0.3, pytest.fail)
 
 
-def test_schema_without_once_for(fence):
+def test_job_is_skipped_if_the_lookup_of_the_reason_fails(fence):
     url = new_database()
     assert command("migrate", url).returncode == 0
     with psycopg.connect(url) as admin:
-        admin.execute("drop function fencegate.acquire_once_for, fencegate.skip_reason")
+        admin.execute("drop function fencegate.skip_reason")
     locks = Client(url)
     assert locks.once(fence, 600, list)
     skipped = locks.once(fence, 600, pytest.fail)
     assert (skipped.ran, skipped.reason) == (False, None)
-    with pytest.raises(fencegate.Error, match="python -m fencegate migrate"):
-        locks.once_for(fence, DAY, pytest.fail)
 
 
 TICKS = 50

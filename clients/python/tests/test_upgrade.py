@@ -1,4 +1,4 @@
-"""The client on the schema of the first release, and its own `migrate`."""
+"""The client on a schema that is too old, and its own `migrate`."""
 
 import gzip
 import shutil
@@ -8,60 +8,44 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from conftest import eventually
-from support import ROOT, Network, Sql, command, make_engine, new_database
+from support import ROOT, Sql, command, make_engine, new_database
 
 import fencegate
 from fencegate import Client
 
 
 @pytest.fixture
-def released(sql: Sql) -> str:
-    return restore("0.1.1", sql)
-
-
-def restore(release: str, sql: Sql) -> str:
+def oldest(sql: Sql) -> str:
+    """A database with the oldest schema that a release has stored."""
     from servers import program
 
     sql("do $$ begin create role app; exception when duplicate_object then end $$")
-    url, dump = new_database(), ROOT / f"tests/compatibility/{release}/postgres.sql.gz"
+    url, dump = new_database(), min(ROOT.glob("tests/compatibility/*/postgres.sql.gz"))
     psql = [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-o/dev/null", url]
     subprocess.run(psql, input=gzip.decompress(dump.read_bytes()), check=True)
     return url
 
 
-def test_released_calls_work_and_the_others_name_migrate(released: str) -> None:
-    engine = make_engine(url=released, autocommit=True)
-    locks = Client(engine)
-    with pytest.raises(KeyError), locks.lock("new", ttl=3) as lease, engine.connect() as connection:
-        connection.exec_driver_sql("create table upgraded (n int)")
-        connection.exec_driver_sql("vacuum upgraded")
-        first = lease._grant.deadline
-        eventually(lambda: lease._grant.deadline > first)
-        lease.check()
-        raise KeyError
-    assert locks.lock("new", wait=0).acquire(guard=False).release()
+def test_calls_name_migrate_until_it_has_run(oldest: str) -> None:
+    locks = Client(oldest)
     with pytest.raises(fencegate.Error, match="python -m fencegate migrate"):
-        locks.once("nightly", 600, list)
-    assert "python -m fencegate migrate" in command("history", "nightly", url=released).stderr
-    assert "python -m fencegate migrate" in command("status", url=released).stderr
-    assert command("migrate", url=released).stdout == "the schema fencegate is up to date\n"
+        locks.once("nightly", 600, pytest.fail)
+    assert "python -m fencegate migrate" in command("history", "nightly", url=oldest).stderr
+    assert "python -m fencegate migrate" in command("status", url=oldest).stderr
+    assert command("migrate", url=oldest).stdout == "the schema fencegate is up to date\n"
     assert locks.once("nightly", 600, list).ran
 
 
-def test_once_on_a_schema_whose_end_run_would_misjudge_it(sql: Sql) -> None:
-    url = restore("0.1.5", sql)
-    with Network(url) as network, psycopg.connect(url) as connection:
-        locks = Client(network.url)
-        network.loses_answer_to = b"fencegate.release"
-        assert locks.once("answer lost", 600, list) and network.loses_answer_to is None
-        assert locks.once("open read", 600, lambda lease: lease.enter(connection))
-        with pytest.raises(RuntimeError, match="commit"):
-            locks.once(
-                "open write",
-                600,
-                lambda lease: lease.enter(connection) or connection.execute("create table new ()"),
-            )
+def test_guard_checks_the_schema_without_aborting_the_transaction(oldest: str) -> None:
+    engine = make_engine(url=oldest)
+    locks = Client(engine)
+    with psycopg.connect(oldest, autocommit=True) as holder:
+        ((token,),) = holder.execute("select fencegate.acquire('adopted')")
+    with locks.adopt("adopted", token), engine.begin() as connection:
+        connection.exec_driver_sql("create table kept ()")
+        with pytest.raises(fencegate.Error, match="python -m fencegate migrate"):
+            connection.exec_driver_sql("commit; drop table kept")
+        assert connection.exec_driver_sql("select count(*) from kept").scalar() == 0
 
 
 def test_migrate_shows_warnings_and_never_downgrades() -> None:

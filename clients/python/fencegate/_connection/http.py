@@ -1,4 +1,4 @@
-"""Requests to one of several gateways, with the standard library alone."""
+"""Requests to one of several gateways, with the standard library alone. No token follows a redirect."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from .credential import Credential
 
 CONNECT_TIMEOUT = 5.0
 MAX_IDLE_CONNECTIONS = 4
-MAX_REDIRECTS = 3
 # What a proxy responds if the gateway does not. From 520 on, they are Cloudflare's.
 PROXY_STATUSES = (502, 503, 504, 520, 521, 522, 523, 524)
 
@@ -177,13 +176,7 @@ class Transport:
         place = self._place
         address, content = self._addresses[place], _Body.encode(body) if body else None
         try:
-            for _ in range(MAX_REDIRECTS + 1):
-                answer = self._send(
-                    address, (method, address.path + path, content, headers), timeout, on_send
-                )
-                if answer.status != 307:
-                    break
-                address = _redirected(address, answer.headers.get("location", ""), path)
+            answer = self._send(address, (method, address.path + path, content, headers), timeout, on_send)
         except ssl.SSLCertVerificationError as error:
             remedy = "pass the certificate of its authority as `ssl`"
             raise Error(
@@ -277,19 +270,6 @@ class Transport:
         except OSError as error:
             raise NotSent(str(error)) from None
         return connection
-
-
-def _redirected(origin: Address, location: str, path: str) -> Address:
-    """With ZooKeeper, gateways up to 0.1.4 redirect renewals. The token may go nowhere else."""
-    route = path.partition("?")[0]
-    with suppress(ValueError):
-        target = parse_address(location)
-        is_same_route = urllib.parse.unquote(target.path).endswith(urllib.parse.unquote(route))
-        if is_same_route and (target.is_https or not origin.is_https):
-            return target._replace(path=target.path[: target.path.rindex("/v1/fences/")])
-    raise Error(
-        f"the gateway at {origin} redirects to another path, or from https to http: check its settings"
-    )
 
 
 def _is_open(idle: socket.socket) -> bool:

@@ -134,7 +134,7 @@ class GatewayUnavailable(GatewayError, NoAnswer):
 
 
 class OldSchema(Error):
-    """The database lacks a function that the client has called."""
+    """The schema fencegate is missing, or is too old for this client."""
 
 
 @functools.lru_cache(1000)

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 
 from .._drivers import Secret
 from .._lease.context import current, held, holder_of
-from .._lease.errors import Error, LockHeld, NoAnswer, OldSchema, Skipped, logger, lost_answer, message
+from .._lease.errors import Error, LockHeld, NoAnswer, Skipped, logger, lost_answer, message
 from .._lease.grant import Grant
 from .._lease.lease import Lease
 from .._threads import clock, in_thread, join_at_exit
@@ -262,9 +262,9 @@ class Acquisition:
     def _skip_if_done(self) -> None:
         """A job that has nothing to do need not wait for the caller's own transaction."""
         if self.options.once_for is not None and self._service.database:
-            with suppress(OldSchema):
-                if (skip := self.skip_reason(self._service.database)).is_final:
-                    raise skip
+            skip = self.skip_reason(self._service.database)
+            if skip.is_final:
+                raise skip
 
     def _ask_in_turn(self) -> OwnGrant:
         if self.options.may_skip:  # The request of another thread may be for a time that is done.
@@ -294,7 +294,7 @@ class Acquisition:
         )
 
     def _may_hold_unknowingly(self) -> bool:
-        """A retry does not find its own lease after a failover, nor on an older server after a crash."""
+        """A retry does not find its own lease after a failover."""
         if not self._service.has_lost_answer_since(self._began):
             return False
         with suppress(Exception):

@@ -226,10 +226,7 @@ class Gateway(LockService):
         )
         if options.once_for is not None:
             body["once_for"] = options.once_for
-        if options.backfill:  # Older gateways refuse these members.
-            body["backfill"] = True
-        if options.exactly_once:
-            body["exactly_once"] = True
+            body |= {"backfill": options.backfill, "exactly_once": options.exactly_once}
         sent, timeout = clock(), wait + min(wait + REQUEST_TIMEOUT, ANSWER_TIMEOUT)
         try:
             answer = self._requests.get().request(
@@ -308,9 +305,7 @@ class Gateway(LockService):
                 answer = self._requests.get().request("DELETE", _path(fence) + query, timeout, token=token)
                 if answer.status == 204 or answer.problem in LEASE_IS_OVER:
                     return answer
-                if not (answer.problem == "query-malformed" and query):
-                    raise answer.error()
-                query = ""  # An older gateway keeps no history.
+                raise answer.error()
             except NoAnswer:
                 failures += 1
                 if failures > self._tries:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from typing import NamedTuple
 
 from .._drivers import Secret
-from .._lease.errors import Error, OldSchema, OpenTransaction, OutcomeUnknown, is_outage, message, sqlstate
+from .._lease.errors import Error, OpenTransaction, OutcomeUnknown, is_outage, message, sqlstate
 from .._lease.grant import RunReport, State
 from .._threads import clock
 from .acquisition import OUTAGE_PAUSE
 from .database import Database
-from .older_releases import IF_END_RUN_TAKES_ONCE, has_succeeded_without_end_run
 from .releaser import OBJECT_IN_USE, open_transaction
 from .service import Options, OwnGrant
 
@@ -40,46 +38,35 @@ class Verdict(NamedTuple):
 def end_run(grant: OwnGrant, report: RunReport, options: Options) -> Verdict:
     """Releases the lease, and returns the verdict. Raises OutcomeUnknown if an outage lasts."""
     grant.service.renewer.get().remove(grant)
-    began = clock()
-    end = began + options.outage_timeout
-    is_once = options.once_for is None
-    is_retry = False
+    end = clock() + options.outage_timeout
     while True:
         try:
             # A gateway would disconnect an open transaction, also one that has only read.
             if grant.store and (report.transactions.is_any_open() or not grant.service.disconnects_writers):
-                with suppress(OldSchema):
-                    return _call_end_run(grant.store, grant, report, is_once=is_once)
-            verdict = _release_and_ask(grant, report, is_once=is_once)
-            may_have_released = is_retry or grant.state is State.RELEASED
-            if is_once and may_have_released and grant.service.has_lost_answer_since(began):
-                return _confirm_repeated_verdict(verdict, grant, report)
-            return verdict
+                return _call_end_run(grant.store, grant, report)
+            return _release_at_gateway(grant, report)
         except Exception as error:
             if isinstance(error, OpenTransaction) or sqlstate(error) == OBJECT_IN_USE:
                 grant.release_later(failed=True)  # The error probably ends the transaction, too.
                 raise open_transaction(grant) from None
             if clock() >= end or not (is_outage(error) or sqlstate(error) == _LOCK_NOT_AVAILABLE):
                 grant.release_later(failed=report.failed or report.called_complete)
-                remedy = "" if is_once else f". {_RETRY_REMEDY}"
+                remedy = "" if options.once_for is None else f". {_RETRY_REMEDY}"
                 raise OutcomeUnknown(
                     f'the outcome of the job "{grant.name}" is unknown: {message(error)}{remedy}'
                 ) from error
-        is_retry = True
         time.sleep(OUTAGE_PAUSE)
 
 
-def _call_end_run(
-    database: Database, grant: OwnGrant, report: RunReport, *, is_once: bool = False
-) -> Verdict:
+def _call_end_run(database: Database, grant: OwnGrant, report: RunReport) -> Verdict:
+    database.check_schema()  # If a gateway has granted the lease, this may be the first request.
     parameters = {
         "fence": grant.fences[0],
         "token": Secret(grant.tokens[0]),
         "failed": str(report.failed),
         "called_complete": str(report.called_complete),
     }
-    sql = f"{_END_RUN} {IF_END_RUN_TAKES_ONCE}" if is_once else _END_RUN
-    has_succeeded, reason, detail, is_held = database.ask(sql, parameters, durably=True)
+    has_succeeded, reason, detail, is_held = database.ask(_END_RUN, parameters, durably=True)
     if reason != "lease-lost":
         grant.state = State.RELEASED
     # A gateway has yet to release its external lock.
@@ -88,16 +75,18 @@ def _call_end_run(
     return Verdict(has_succeeded, reason, detail)
 
 
-def _release_and_ask(grant: OwnGrant, report: RunReport, *, is_once: bool) -> Verdict:
-    """Through a gateway, whose response has the verdict, and for a schema without end_run."""
+def _release_at_gateway(grant: OwnGrant, report: RunReport) -> Verdict:
+    """The gateway's response has the verdict."""
     # A release cannot report the call of complete. If that has committed, it outweighs this failure.
     failed = report.failed or report.called_complete
     grant.release(failed=failed, may_be_in_use=report.transactions.is_any_open())
-    has_succeeded, reason = grant.run_succeeded, grant.run_reason
-    if has_succeeded is None and is_once:
-        has_succeeded = grant.state is State.RELEASED and not failed
-    elif has_succeeded is None:
-        has_succeeded = _has_succeeded_on_old_server(grant, report)
+    # The release of an expired lease raises no error if the gateway is unreachable.
+    if grant.run_succeeded is None:
+        if grant.store:
+            return _call_end_run(grant.store, grant, report)
+        if report.called_complete or not report.failed:
+            raise Error("the gateway gave no verdict")
+    has_succeeded, reason = bool(grant.run_succeeded), grant.run_reason
     if reason is None or reason == "work-failed":
         if report.called_complete and not report.failed and grant.state is State.RELEASED:
             detail = f'the job "{grant.name}" called complete, but that transaction did not commit'
@@ -106,19 +95,3 @@ def _release_and_ask(grant: OwnGrant, report: RunReport, *, is_once: bool) -> Ve
     cause = _DETAILS.get(reason, "ended before a success was stored")
     remedy = "run the job again if it is safe to repeat, because its earlier commits stay"
     return Verdict(has_succeeded, reason, f'the job "{grant.name}" {cause}: {remedy}')
-
-
-def _confirm_repeated_verdict(verdict: Verdict, grant: OwnGrant, report: RunReport) -> Verdict:
-    """An old server reports a lease of `once` as lost if an earlier attempt has released it."""
-    if verdict.has_succeeded or verdict.reason != "lease-lost" or report.failed:
-        return verdict
-    if grant.store is None:
-        raise Error("the response to its release was lost")
-    return _call_end_run(grant.store, grant, report, is_once=True)
-
-
-def _has_succeeded_on_old_server(grant: OwnGrant, report: RunReport) -> bool:
-    if grant.store:
-        with suppress(OldSchema):  # Perhaps only the gateway is old.
-            return _call_end_run(grant.store, grant, report).has_succeeded
-    return has_succeeded_without_end_run(grant, report)
