@@ -253,7 +253,7 @@ test('a second copy of the package shares errors and the guard', async () => {
   await second.close()
 })
 
-test('on an older schema released calls work, and the others name migrate', async (t) => {
+test('on a schema that is too old, a lock names migrate until that has run', async (t) => {
   const database = `old_${process.pid}`
   await other.query(`create database ${database}`)
   const address = url.replace(/\w+$/, database)
@@ -264,18 +264,10 @@ test('on an older schema released calls work, and the others name migrate', asyn
   assert.deepEqual(await migrate(), [0, 'created the schema fencegate'])
   const pool = new pg.Pool({ connectionString: address })
   const locks = new Client(pool)
-  await pool.query(`set search_path = fencegate;
-    drop function revision, renew_many, acquire_slot, enter_session, leave_session cascade;
-    reset search_path`)
-  await locks.lock('old', { ttl: 3000 }, async (lease) => {
-    await pool.query('do $$ begin create table written (); end $$')
-    const isRenewed = "select from fencegate.fences where expires_at > granted_at + interval '4 s'"
-    await until(async () => (await pool.query(isRenewed)).rowCount)
-    lease.signal.throwIfAborted()
-  })
-  await assert.rejects(locks.lock('old', { limit: 2, guard: false }), /npx fencegate migrate/)
+  await pool.query('drop function fencegate.revision')
+  await assert.rejects(locks.lock('old', { guard: false }), /npx fencegate migrate/)
   assert.deepEqual(await migrate(), [0, 'the schema fencegate is up to date'])
-  await locks.lock('old', { limit: 2 }, () => undefined)
+  await locks.lock('old', () => undefined)
   await Promise.all([pool.end(), locks.close()])
 })
 

@@ -140,7 +140,7 @@ for (const service of ['etcd', 'zookeeper']) {
     test('once, limit, and a release after a loss', async () => {
       const name = fence()
       assert.deepEqual(await locks.once(name, 60_000, () => 7), { ran: true, value: 7 })
-      assert.deepEqual(await others.once(name, 60_000, () => 8), { ran: false })
+      assert.deepEqual(await others.once(name, 60_000, () => 8), { ran: false, reason: 'done' })
       const [first, second] = [
         await locks.lock(name, { limit: 2, guard: false }),
         await others.lock(name, { limit: 2 }),
@@ -242,7 +242,7 @@ test('a URL that is no gateway', async (t) => {
   const paths: unknown[] = []
   const server = createServer(({ url }, response) => {
     paths.push(url)
-    if (url?.includes('moved')) response.writeHead(307, { Location: '/elsewhere' })
+    if (url?.includes('moved')) response.writeHead(307, { Location: `/elsewhere${url}` })
     response.end('<html>')
   })
   t.after(() => server.close())
@@ -251,7 +251,7 @@ test('a URL that is no gateway', async (t) => {
     gateway: `http://127.0.0.1:${(server.address() as AddressInfo).port}/locks/`,
   })
   await assert.rejects(locks.lock('a'), /check the URL/)
-  await assert.rejects(locks.lock('moved'), /another path/)
+  await assert.rejects(locks.lock('moved'), /answered 307/)
   assert.deepEqual(paths, ['/locks/v1/fences/a/lease', '/locks/v1/fences/moved/lease'])
   await locks.close()
 })

@@ -51,7 +51,7 @@ test('once runs one call in a period, and the history keeps how it ended', async
     [name],
   )
   await assert.rejects(locks.once(name, 60_000, fail), /inner/)
-  assert.deepEqual(await others.once(name, 60_000, () => assert.fail()), { ran: false })
+  assert.deepEqual(await others.once(name, 60_000, () => assert.fail()), { ran: false, reason: 'failed' })
   await assert.rejects(locks.lock(name, { once: 60_000, wait: 0, guard: false }), LockHeld)
   assert.deepEqual(await outcomes(name), ['released', 'failed'])
 })

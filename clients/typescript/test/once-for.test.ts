@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { after, test } from 'node:test'
 import { drizzle } from 'drizzle-orm/node-postgres'
-import { Client, LeaseLost, unguarded, type ScheduledTime } from 'fencegate'
+import { Client, unguarded, type ScheduledTime } from 'fencegate'
 import pg from 'pg'
 import { startProxy } from './proxy.js'
 import {
@@ -12,7 +12,6 @@ import {
   other,
   outcomes,
   startNode,
-  steal,
   until,
   url,
   warningsOf,
@@ -151,27 +150,6 @@ test('once tells why it skips, and warns after a failed run', async (t) => {
   assert.equal(await reason(bad), 'failed')
   await until(() => warnings.length > 0)
   assert.match(warnings.join('\n'), new RegExp(`^skipped a run: the last run of ${bad} failed.*$`))
-})
-
-test('once works with a schema that gives no reasons', async (t) => {
-  await other.query('alter function fencegate.skip_reason rename to hidden')
-  t.after(() => other.query('alter function fencegate.hidden rename to skip_reason'))
-  const name = fence()
-  await locks.once(name, 600_000, () => undefined)
-  const { ran, reason } = await locks.once(name, 600_000, never)
-  assert.deepEqual([ran, reason], [false, undefined])
-})
-
-test('once works with a schema that gives it no verdict', async (t) => {
-  await other.query('alter function fencegate.has_written rename to hidden')
-  t.after(() => other.query('alter function fencegate.hidden rename to has_written'))
-  const name = fence()
-  assert.deepEqual(await locks.once(name, 600_000, () => 7), { ran: true, value: 7 })
-  assert.deepEqual(await outcomes(name), ['released'])
-  await assert.rejects(
-    locks.once(fence(), 600_000, ({ name }) => steal(name)),
-    LeaseLost,
-  )
 })
 
 test('a job finds its lease again after an outage has swallowed the response', async (t) => {

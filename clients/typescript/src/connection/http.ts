@@ -24,7 +24,6 @@ const CONNECT_TIMEOUT = 5000
 const IDLE_TIMEOUT = 15_000
 const FIRST_BACKOFF = 50
 const LONGEST_BACKOFF = 1000
-const MAX_REDIRECTS = 3
 /** A longer body waits for `100 Continue`. Otherwise a broken pipe could hide that it is too large. */
 const LARGE_BODY = 256 * 1024
 /** What a proxy responds if the gateway does not. From 520 on, they are Cloudflare's. */
@@ -153,7 +152,7 @@ export class Gateways {
     const index = this.#current
     const base = this.#urls[index] as URL
     try {
-      return await this.#follow(base, base.pathname.replace(/\/+$/, '') + request.path, request)
+      return await this.#sendTo(base, base.pathname.replace(/\/+$/, '') + request.path, request)
     } catch (error) {
       const hasFailed = (error instanceof GatewayError && error.mayHaveRun) || mayPass(error)
       if (hasFailed && this.#current === index) this.#current = (index + 1) % this.#urls.length
@@ -193,22 +192,10 @@ export class Gateways {
     this.#agents.clear()
   }
 
-  /** With ZooKeeper, gateways up to 0.1.4 redirect a renewal to the one that granted the lease. */
-  async #follow(url: URL, path: string, request: Request, redirects = 0): Promise<Response> {
+  /** A redirect is an error, because the token and the key must go nowhere else. */
+  async #sendTo(url: URL, path: string, request: Request): Promise<Response> {
     const { response, text, sentAt } = await this.#exchange(url, path, request)
     const status = response.statusCode ?? 0
-    if (status === 307) {
-      const { location = '' } = response.headers
-      const next = URL.canParse(location, url.href) ? new URL(location, url) : undefined
-      // The token is a secret.
-      const isSafe = next && [url.protocol, 'https:'].includes(next.protocol) && hasPath(next, request.path)
-      if (isSafe && redirects < MAX_REDIRECTS)
-        return this.#follow(next, next.pathname, request, redirects + 1)
-      throw new GatewayError(
-        `${url.origin} redirects in a circle, to another path, or from https to http`,
-        false,
-      )
-    }
     if (status >= 500) this.unansweredAt = now()
     const body = parseJson(text)
     this.#hasAnswered ||= body !== undefined
@@ -335,14 +322,6 @@ function parseUrl(text: string): URL {
     )
   }
   return url
-}
-
-function hasPath({ pathname }: URL, path: string): boolean {
-  try {
-    return decodeURIComponent(pathname).endsWith(decodeURIComponent(path))
-  } catch {
-    return false
-  }
 }
 
 function parseJson(text: string): Record<string, unknown> | undefined {

@@ -3,6 +3,7 @@ import type { EventEmitter } from 'node:events'
 import { AS_TEXT, type Connection, type Notice, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { isFatal, isLostAnswer, MISSING_GRANT, sqlstate, surviveErrors } from '../lease/errors.ts'
+import { MIN_SCHEMA_REVISION, oldSchema } from '../lease/schema.ts'
 import { ConnectionLimit } from './connection-limit.ts'
 import { Semaphore } from './semaphore.ts'
 import type { CreatePool } from './settings.ts'
@@ -32,6 +33,8 @@ export interface Query {
   values: Values
   lane: keyof typeof LANES
   timeout?: number
+  /** Whether the query begins or judges a lease, and so must not run on a schema that is too old. */
+  checksSchema?: boolean
 }
 
 export interface Reply {
@@ -68,6 +71,8 @@ export abstract class Connections {
   /** Set while the last request got no answer. */
   #outage: { error: unknown } | undefined
   #answeredAt = -Infinity
+  /** A failed check is repeated, because `migrate` may follow it. */
+  #isSchemaChecked = false
   readonly #onSuccess: () => void
 
   /** @param onSuccess Called after each query that has succeeded. */
@@ -76,13 +81,14 @@ export abstract class Connections {
   }
 
   /** Runs a statement in a transaction of its own. */
-  async query({ text, values, lane, timeout = REQUEST_TIMEOUT }: Query): Promise<Reply> {
+  async query({ text, values, lane, timeout = REQUEST_TIMEOUT, checksSchema }: Query): Promise<Reply> {
     const queuedAt = now()
     await this.#lanes[lane].enter()
     try {
-      const sentAt = now()
       // The queue has no deadline while the server answers. Without answers, it fails as a whole.
-      if (this.#outage && sentAt - Math.max(queuedAt, this.#answeredAt) > timeout) throw this.#outage.error
+      if (this.#outage && now() - Math.max(queuedAt, this.#answeredAt) > timeout) throw this.#outage.error
+      if (checksSchema && !this.#isSchemaChecked) await this.#checkSchema(timeout)
+      const sentAt = now()
       const row = await this.run(text, values, timeout)
       this.#noteAnswer()
       this.#onSuccess()
@@ -114,6 +120,12 @@ export abstract class Connections {
   abstract lend(): Promise<OwnConnection | undefined>
   abstract close(): Promise<void>
   protected abstract run(text: string, values: Values, timeout: number): Promise<readonly unknown[]>
+
+  async #checkSchema(timeout: number): Promise<void> {
+    const [revision] = await this.run('select fencegate.revision()::text', [], timeout)
+    if (Number(revision) < MIN_SCHEMA_REVISION) throw oldSchema()
+    this.#isSchemaChecked = true
+  }
 
   #noteAnswer(): void {
     this.#outage = undefined
@@ -323,15 +335,7 @@ async function withUsualSettings<T>(
   }
 }
 
-/** Returns whether the schema lacks a function or a view, or does not exist. */
-export function isOldSchema(error: unknown): boolean {
-  return ['3F000', '42883', '42P01'].includes(sqlstate(error) ?? '')
-}
-
 function explained(cause: unknown): unknown {
   if (sqlstate(cause) === '42501') return new Error(MISSING_GRANT, { cause })
-  if (!isOldSchema(cause)) return cause
-  return new Error("the database lacks fencegate's functions, or has old ones: run `npx fencegate migrate`", {
-    cause,
-  })
+  return ['3F000', '42883', '42P01'].includes(sqlstate(cause) ?? '') ? oldSchema(cause) : cause
 }

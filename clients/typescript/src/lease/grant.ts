@@ -16,8 +16,6 @@ export interface Ending {
 
 /** What the client has seen of a run of `once` or `onceFor` whose work has returned. */
 export interface RunReport {
-  /** False for `once`, which older servers do not judge. */
-  isScheduled: boolean
   /** The work was told to stop, or has not committed its writes. */
   failed: boolean
   calledComplete: boolean
@@ -54,7 +52,7 @@ export interface Grant extends Term {
   renew(timeout: number): Promise<Term | undefined>
   /** Returns false if another client has had the lock since. */
   release(ending: Ending): Promise<boolean>
-  /** Ends a run through a gateway. An old one may have no verdict. */
+  /** Ends a run through a gateway. Returns undefined if the response has no verdict. */
   endRun?(report: RunReport): Promise<Verdict | undefined>
   /** Sends the release without waiting for anything, if it can: the process is about to end. */
   releaseAtExit?(ending: Ending): void

@@ -67,7 +67,13 @@ export class ExternalLocks {
   }
 
   async #query(text: string, values: Values): Promise<Values> {
-    return (await this.#connections.queryWithRetry({ text, values, lane: 'acquire' })).row as Values
+    const reply = await this.#connections.queryWithRetry({
+      text,
+      values,
+      lane: 'acquire',
+      checksSchema: true,
+    })
+    return reply.row as Values
   }
 }
 

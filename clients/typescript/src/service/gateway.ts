@@ -16,7 +16,7 @@ import {
 } from './acquisition.ts'
 import { holderIn, type FenceStatus, type Holder } from './holder.ts'
 import { Undos } from './undo.ts'
-import { unknownOutcome, verdictOfRelease } from './verdict.ts'
+import { verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
 
 const REQUEST_TIMEOUT = 10_000
@@ -171,13 +171,11 @@ export class GatewayLeases implements LeaseProvider {
   }
 
   #grant({ names, job }: LeaseRequest, fences: readonly Fence[], term: Term): Grant {
-    let confirmedAt = Infinity
     const release = async (ending: Ending) => {
       // A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted.
       const renew = () => this.#renewAll(fences, renewalTimeout(term.ttl), false)
       const isRenewed = await renew().catch(renew).then(Boolean, ignore)
       const failed = ending.failed || isRenewed === false
-      if (isRenewed) confirmedAt = now()
       const responses = await this.#releaseAll(fences, { ...ending, failed, endsRun: job !== undefined })
       const response = responses.find((each) => each?.headers['run-succeeded'] === 'false') ?? responses[0]
       return { wasHeld: isRenewed ?? now() < term.deadline, headers: response?.headers ?? {} }
@@ -194,16 +192,9 @@ export class GatewayLeases implements LeaseProvider {
       release: async (ending) => (await release(ending)).wasHeld,
       endRun: async (report) => {
         const { wasHeld, headers } = await release({ failed: report.failed || report.calledComplete })
+        if (!headers['run-succeeded']) return undefined
+        const hasSucceeded = headers['run-succeeded'] === 'true'
         const reason = headers['run-reason']?.toString()
-        // The gateway of 0.1.3 sends no verdict. That of 0.1.4 sends no reason, and misjudges `once`.
-        const verdict = report.isScheduled || reason ? headers['run-succeeded'] : undefined
-        if (!verdict && report.calledComplete) return undefined
-        const hasSucceeded = verdict ? verdict === 'true' : wasHeld && !report.failed
-        // Up to 0.1.6, a repeated release of `once` looks like a loss.
-        const seemsLost = !hasSucceeded && reason !== 'open-transaction'
-        if (seemsLost && !report.isScheduled && this.hasLostAnswerSince(confirmedAt)) {
-          throw unknownOutcome(names.join(), 'the response to its release was lost')
-        }
         return verdictOfRelease(names.join(), report, { hasSucceeded, wasHeld, reason })
       },
     }
@@ -239,8 +230,6 @@ export class GatewayLeases implements LeaseProvider {
         timeout: REQUEST_TIMEOUT,
       }))
     } catch (error) {
-      // An older gateway does not know `failed`.
-      if (failed && isProblem(error, ['query-malformed'])) return this.#release(fence, {})
       if (!isProblem(error, LEASE_IS_OVER)) throw error
       return undefined
     }
@@ -263,9 +252,8 @@ function acquisition(
       nonce,
       once: once && once / 1000,
       once_for: job?.scheduledTime,
-      // Older gateways refuse these members.
-      backfill: job?.backfill || undefined,
-      exactly_once: job?.exactlyOnce || undefined,
+      backfill: job?.backfill,
+      exactly_once: job?.exactlyOnce,
       limit,
     },
     lane: wait > 0 ? 'wait' : 'acquire',

@@ -1,7 +1,7 @@
 /** Leases that Postgres grants. */
 import { randomUUID } from 'node:crypto'
 import { Listener } from '../connection/listener.ts'
-import { isOldSchema, REQUEST_TIMEOUT, type Connections, type Query } from '../connection/pool.ts'
+import { REQUEST_TIMEOUT, type Connections, type Query } from '../connection/pool.ts'
 import { arrayOf } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { DATABASE_IDENTITY } from '../lease/database-identity.ts'
@@ -19,7 +19,6 @@ import { arraysOf, type Fence } from '../lease/token.ts'
 import type { Access } from '../lease/transactions.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import { FENCE_STATUS, holderIn, type FenceStatus, type Holder } from './holder.ts'
-import { endRunOnOldSchema, flagArgument, JUDGES_ONCE } from './older-releases.ts'
 import { RenewalBatches } from './renewal-batches.ts'
 import { Undos } from './undo.ts'
 import type { Waiter } from './waiter.ts'
@@ -52,9 +51,9 @@ const END_RUN = `select verdict, reason, detail, current_setting('synchronous_st
     failed => $3::text::bool, called_complete => $4::text::bool, end_writers => $5::text::bool)`
 
 /** Of several fences, a failed one matters most. One that is free counts as `running`, so these come last. */
-const skipReasonQuery = (job: LeaseRequest['job']) => `select reason, detail
+const SKIP_REASON = `select reason, detail
   from unnest($1::text::text[]) fence, fencegate.skip_reason(fence,
-    case when $2::text is not null then fencegate.scheduled_time($2) end${flagArgument('backfill', job?.backfill)})
+    case when $2::text is not null then fencegate.scheduled_time($2) end, backfill => $3::text::bool)
   order by array_position('{failed,superseded,done,running}', reason) limit 1`
 
 /** Postgres did not grant the lease. */
@@ -200,24 +199,23 @@ export class PostgresLeases implements LeaseProvider {
   }
 
   async #endRun(fence: Fence, report: RunReport): Promise<Verdict> {
-    const { isScheduled, failed, calledComplete, hasReaders } = report
-    const text = isScheduled ? END_RUN : `${END_RUN} where ${JUDGES_ONCE}`
+    const { failed, calledComplete, hasReaders } = report
     const values = [fence.name, fence.token, ...[failed, calledComplete, !hasReaders].map(String)]
     try {
-      const request = () => this.#connections.queryWithRetry({ text, values, lane: 'release' })
+      // If a gateway has granted the lease, this may be the first query.
+      const request = () =>
+        this.#connections.queryWithRetry({ text: END_RUN, values, lane: 'release', checksSchema: true })
       const first = await request()
       // The wait for a standby may have been cancelled. A repeated call waits again.
       const { row } = first.row[3] && !this.#connections.seesWarnings ? await request() : first
       const [verdict, reason, detail] = row
-      if (verdict)
-        return { hasSucceeded: verdict === 'succeeded', reason: String(reason), detail: String(detail) }
+      return { hasSucceeded: verdict === 'succeeded', reason: String(reason), detail: String(detail) }
     } catch (error) {
       // There is no verdict while a transaction that the guard has not seen may still commit.
       if (hasReaders && sqlstate(error) === '55006')
         return this.#endRun(fence, { ...report, hasReaders: false })
-      if (!isOldSchema(error)) throw error
+      throw error
     }
-    return endRunOnOldSchema(this.#connections, fence, report, (ending) => this.#release([fence], ending))
   }
 
   async holder(name: string): Promise<Holder | undefined> {
@@ -256,6 +254,7 @@ export class PostgresLeases implements LeaseProvider {
       const { row, sentAt } = await this.#connections.queryWithRetry({
         ...acquisition(request, nonce, wait > 0),
         timeout,
+        checksSchema: true,
       })
       const [tokens, pause, slot] = row
       if (typeof tokens !== 'string') return { pause: Number(pause) }
@@ -273,15 +272,9 @@ export class PostgresLeases implements LeaseProvider {
   }
 
   async #skipped({ names, job }: LeaseRequest): Promise<JobSkipped> {
-    const values = [arrayOf(names), job?.scheduledTime ?? null]
-    try {
-      const text = skipReasonQuery(job)
-      const { row } = await this.#connections.queryWithRetry({ text, values, lane: 'acquire' })
-      return new JobSkipped(names, ...row)
-    } catch (error) {
-      if (!isOldSchema(error)) throw error
-      return new JobSkipped(names)
-    }
+    const values = [arrayOf(names), job?.scheduledTime ?? null, String(job?.backfill ?? false)]
+    const { row } = await this.#connections.queryWithRetry({ text: SKIP_REASON, values, lane: 'acquire' })
+    return new JobSkipped(names, ...row)
   }
 
   /** Leaves the queue. The lock may be granted all the same. */
@@ -322,15 +315,10 @@ export class PostgresLeases implements LeaseProvider {
       const { row } = await this.#connections.queryWithRetry(forEach(fences, call), forEach(fences, repeated))
       return row[0] === 'yes'
     } catch (error) {
-      if (ending.failed && isOldSchema(error)) return this.#release(fences, {})
       if (sqlstate(error) !== '55006') throw error
       // If this release fails too, the releaser repeats it with the same object: never as a success.
       ending.failed = true
-      const release = (ending: Ending) => this.#connections.query(forEach(fences, releaseCall(ending, true)))
-      await release(ending).catch((error: unknown) => {
-        if (!isOldSchema(error)) throw error
-        return release({})
-      })
+      await this.#connections.query(forEach(fences, releaseCall(ending, true)))
       throw new OpenTransactionError(fences.map(({ name }) => name).join(', '), error)
     }
   }
@@ -339,10 +327,11 @@ export class PostgresLeases implements LeaseProvider {
 function acquisition(request: LeaseRequest, nonce: string, waits: boolean): Query {
   const { names, ttl, label, once, limit, job } = request
   if (job?.scheduledTime !== undefined) {
-    const flags = flagArgument('backfill', job.backfill) + flagArgument('exactly_once', job.exactlyOnce)
-    const text = `select fencegate.acquire_once_for(
-      $1, fencegate.scheduled_time($2), $3, $4, $5${flags})`
-    return { text, values: [names[0] ?? '', job.scheduledTime, `${ttl} ms`, label, nonce], lane: 'acquire' }
+    const text = `select fencegate.acquire_once_for($1, fencegate.scheduled_time($2), $3, $4, $5,
+      backfill => $6::text::bool, exactly_once => $7::text::bool)`
+    const flags = [job.backfill ?? false, job.exactlyOnce ?? false].map(String)
+    const values = [names[0] ?? '', job.scheduledTime, `${ttl} ms`, label, nonce, ...flags]
+    return { text, values, lane: 'acquire' }
   }
   const pause = 'extract(epoch from pause)::float8 * 1000 as pause'
   const values = [`${ttl} ms`, label, nonce, String(waits)]
@@ -351,11 +340,10 @@ function acquisition(request: LeaseRequest, nonce: string, waits: boolean): Quer
       from fencegate.acquire_slot($1, $6, $2, $3, $4, $5::text::bool)`
     return { text, values: [names[0] ?? '', ...values, String(limit)], lane: 'acquire' }
   }
-  // Older schemas have no `once`.
-  const reservation = once === undefined ? [] : [`${once} ms`]
+  const reservation = once === undefined ? null : `${once} ms`
   const text = `select array_to_string(tokens, ' '), ${pause} from fencegate.acquire_many(
-    $1::text::text[], $2, $3, $4, $5::text::bool${once ? ', once => $6' : ''})`
-  return { text, values: [arrayOf(names), ...values, ...reservation], lane: 'acquire' }
+    $1::text::text[], $2, $3, $4, $5::text::bool, once => $6)`
+  return { text, values: [arrayOf(names), ...values, reservation], lane: 'acquire' }
 }
 
 function badScheduledTime(cause: unknown): RangeError {
@@ -364,7 +352,7 @@ function badScheduledTime(cause: unknown): RangeError {
 }
 
 function releaseCall({ failed = false, unused = false }: Ending, endsWriters: boolean): string {
-  return `fencegate.release(fence, token, ${endsWriters}, ${unused}${failed ? ', failed => true' : ''})`
+  return `fencegate.release(fence, token, ${endsWriters}, ${unused}, failed => ${failed})`
 }
 
 /** A statement that evaluates `condition` for each `fence` and `token`, and returns `yes` if all are true. */

@@ -1,12 +1,9 @@
 /** Renews the fences that are due at the same time with one statement. */
-import { isOldSchema, type Connections } from '../connection/pool.ts'
-import { now } from '../lease/clock.ts'
+import type { Connections } from '../connection/pool.ts'
 import { ignore } from '../lease/errors.ts'
 import { arraysOf, type Fence } from '../lease/token.ts'
 
 const MAX_BATCH_FENCES = 500
-/** For how long fences are renewed one by one if the schema lacks `renew_many`. */
-const OLD_SCHEMA_PAUSE = 600_000
 
 const RENEW = "select case when fencegate.renew($1, $2) then 'yes' end"
 const RENEW_MANY = "select array_to_string(fencegate.renew_many($1::text::text[], $2::text::text[]), ' ')"
@@ -24,10 +21,9 @@ interface Renewed {
 
 export class RenewalBatches {
   readonly #connections: Connections
-  #open: { batch: Batch; renewed: Promise<Renewed | undefined> } | undefined
+  #open: { batch: Batch; renewed: Promise<Renewed> } | undefined
   /** The next batch grows until this one ends. Many small ones would pile up before a slow server. */
   #sending: Promise<unknown> = Promise.resolve()
-  #nextTry = 0
 
   constructor(connections: Connections) {
     this.#connections = connections
@@ -39,20 +35,15 @@ export class RenewalBatches {
     const place = batch.fences.push(fence)
     batch.timeout = Math.min(batch.timeout, timeout)
     const result = await renewed
-    if (result?.places.has(place)) return result.sentAt
+    if (result.places.has(place)) return result.sentAt
     // The batch skips rows that are locked, so only this answer says that a lease is over. Its wait for the
     // row must not delay other renewals.
     const values = [fence.name, fence.token]
-    const { row, sentAt } = await this.#connections.query({
-      text: RENEW,
-      values,
-      lane: result ? 'release' : 'renew',
-      timeout,
-    })
+    const { row, sentAt } = await this.#connections.query({ text: RENEW, values, lane: 'release', timeout })
     return row[0] === 'yes' ? sentAt : undefined
   }
 
-  #batchWithRoom(): { batch: Batch; renewed: Promise<Renewed | undefined> } {
+  #batchWithRoom(): { batch: Batch; renewed: Promise<Renewed> } {
     if (this.#open && this.#open.batch.fences.length < MAX_BATCH_FENCES) return this.#open
     const batch: Batch = { fences: [], timeout: Infinity }
     const renewed = this.#sending.then(() => {
@@ -64,21 +55,14 @@ export class RenewalBatches {
     return (this.#open = { batch, renewed })
   }
 
-  async #send({ fences, timeout }: Batch): Promise<Renewed | undefined> {
-    if (now() < this.#nextTry) return undefined
+  async #send({ fences, timeout }: Batch): Promise<Renewed> {
     const values = arraysOf(fences)
-    try {
-      const { row, sentAt } = await this.#connections.query({
-        text: RENEW_MANY,
-        values,
-        lane: 'renew',
-        timeout,
-      })
-      return { places: new Set(String(row[0]).split(' ').map(Number)), sentAt }
-    } catch (error) {
-      if (!isOldSchema(error)) throw error
-      this.#nextTry = now() + OLD_SCHEMA_PAUSE
-      return undefined
-    }
+    const { row, sentAt } = await this.#connections.query({
+      text: RENEW_MANY,
+      values,
+      lane: 'renew',
+      timeout,
+    })
+    return { places: new Set(String(row[0]).split(' ').map(Number)), sentAt }
   }
 }

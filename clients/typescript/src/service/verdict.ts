@@ -28,17 +28,17 @@ export async function awaitVerdict(
       if (verdict) return verdict
       break
     } catch (error) {
-      if (error instanceof OpenTransactionError || error instanceof OutcomeUnknown) throw error
+      if (error instanceof OpenTransactionError) throw error
       const mayPass = isTransient(error) || sqlstate(error) === LOCK_NOT_AVAILABLE
       if (!mayPass || now() >= deadline) throw unknownOutcome(name, error)
     }
   }
-  throw unknownOutcome(name, 'the gateway is too old to report it')
+  throw unknownOutcome(name, 'the gateway gave no verdict')
 }
 
 /**
- * Returns the verdict after a release: through a gateway, or on a schema without `end_run`. Such a release
- * reports a call of `complete` as a failure, which a committed call outweighs.
+ * Returns the verdict after a release through a gateway. Such a release reports a call of `complete` as a
+ * failure, which a committed call outweighs.
  */
 export function verdictOfRelease(
   name: string,
@@ -57,7 +57,7 @@ export function verdictOfRelease(
   return { hasSucceeded, reason, detail: `the job "${name}" ${cause}: run it again` }
 }
 
-export function unknownOutcome(name: string, cause: unknown): Error {
+function unknownOutcome(name: string, cause: unknown): Error {
   const remedy = 'Retry the job, which is skipped if it is done'
   return new OutcomeUnknown(`the outcome of the job "${name}" is unknown: ${String(cause)}. ${remedy}`, cause)
 }
