@@ -20,7 +20,6 @@ final class Errors {
   static final String UNKNOWN_PREPARED_STATEMENT = "26000";
   static final String TOO_MANY_CONNECTIONS = "53300";
   static final String IN_USE = "55006";
-  static final String UNDEFINED_FUNCTION = "42883";
   static final String INSUFFICIENT_PRIVILEGE = "42501";
 
   /** The driver lacks what the server demands, such as a password. A retry cannot help. */
@@ -96,12 +95,16 @@ final class Errors {
       String hint = e.getServerErrorMessage().getHint();
       return new IllegalArgumentException(message(error) + ". " + hint, error);
     }
-    if (hasState(error, "3F000", UNDEFINED_FUNCTION, "42P01")) {
-      return new FencegateException(
-          "the schema fencegate is missing or too old: call Fencegate.migrate() as its owner",
-          error);
+    if (hasState(error, "3F000", "42883", "42P01")) {
+      return oldSchema(error);
     }
     return new FencegateException(message(error), error);
+  }
+
+  /** The cause is null if the server has reported no error. */
+  static FencegateException oldSchema(SQLException cause) {
+    return new FencegateException(
+        "the schema fencegate is missing or too old: call Fencegate.migrate() as its owner", cause);
   }
 
   /** The server's message, without the driver's additions. */

@@ -22,7 +22,7 @@ public enum JobResult {
   LAST_RUN_FAILED,
   /**
    * The job was skipped for another reason, which the log has as a warning. Either its time {@link
-   * Fencegate#isSuperseded is superseded}, or the database gave no reason.
+   * Fencegate#isSuperseded is superseded}, or the lookup of the reason has failed.
    */
   SKIPPED;
 

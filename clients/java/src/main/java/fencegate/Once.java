@@ -20,9 +20,9 @@ final class Once {
 
   private static final String SKIP_REASON = "select reason, detail from fencegate.skip_reason(?)";
   private static final String SKIP_REASON_FOR =
-      "select reason, detail from fencegate.skip_reason(?, fencegate.scheduled_time(?)%s)";
+      "select reason, detail from fencegate.skip_reason(?, fencegate.scheduled_time(?), ?)";
 
-  /** A row of {@code fencegate.skip_reason}. The reason is empty if the database gave none. */
+  /** A row of {@code fencegate.skip_reason}. The reason is empty if its lookup has failed. */
   private record Skip(String reason, String detail) {
     boolean mayBeRunning() {
       return reason.equals("running") || reason.isEmpty();
@@ -45,8 +45,7 @@ final class Once {
   }
 
   static boolean isSuperseded(Postgres service, String name, String scheduled) {
-    return "superseded"
-        .equals(service.pool.query(SKIP_REASON_FOR.formatted(""), name, scheduled)[0]);
+    return "superseded".equals(service.pool.query(SKIP_REASON_FOR, name, scheduled, false)[0]);
   }
 
   <E extends Exception> JobResult run(Function<List<Grant>, Lease> begin, Job<E> job) throws E {
@@ -149,7 +148,8 @@ final class Once {
       return; // The verdict is up to `fencegate run`.
     }
     if (grant.isKeptOnlyByReaders()) {
-      unlessWritten(grant, () -> service.verdicts.endRunBesideReaders(grant.token, grant.outcome));
+      // Does not wait for the release, because the lease may expire before the readers end.
+      endRunBesideTransactions(grant);
     } else if (terms.isExactlyOnce()) {
       grant.revoke();
     } else if (!grant.isKeptOnlyBy(transaction -> transaction.wasBegunUnder(grant))) {
@@ -163,14 +163,14 @@ final class Once {
         // The server may roll it back before it gives the verdict, and would then see no writer.
         grant.outcome.markFailed();
       }
-      unlessWritten(grant, () -> service.verdicts.endRun(grant.token, grant.outcome, false));
+      endRunBesideTransactions(grant);
     }
   }
 
   /** Ends the run beside its open transactions. If one of them has written, onceFor fails. */
-  private void unlessWritten(Grant grant, Runnable endRun) {
+  private void endRunBesideTransactions(Grant grant) {
     try {
-      endRun.run();
+      service.verdicts.endRun(grant.token, grant.outcome, false);
     } catch (FencegateException e) {
       if (!Errors.hasState(e, Errors.IN_USE)) {
         throw e;
@@ -194,7 +194,7 @@ final class Once {
           terms.scheduledFor() == null
               ? service.pool.queryForAcquisition(SKIP_REASON, name)
               : service.pool.queryForAcquisition(
-                  SKIP_REASON_FOR.formatted(terms.backfillArgument()), name, terms.scheduledFor());
+                  SKIP_REASON_FOR, name, terms.scheduledFor(), terms.backfills());
     } catch (FencegateException e) {
       return new Skip("", name + ", for an unknown reason: " + e.getMessage());
     }

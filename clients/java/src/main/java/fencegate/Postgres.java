@@ -204,9 +204,11 @@ final class Postgres implements LeaseService {
   }
 
   private Release endRun(Token token, Outcome outcome, boolean endsWriters) {
-    // An open transaction of JTA may have only read so far, which end_run would call a success.
-    if (!endsWriters || !verdicts.endRun(token, outcome, true)) {
-      Release response = sendRelease(token, outcome, endsWriters);
+    if (endsWriters) {
+      verdicts.endRun(token, outcome, true);
+    } else {
+      // An open transaction of JTA may have only read so far, which end_run would call a success.
+      Release response = sendRelease(token, outcome, false);
       if (response == Release.IN_USE) {
         return response;
       }

@@ -14,53 +14,24 @@ final class Verdicts {
     this.pool = pool;
   }
 
-  /** Returns false, and changes nothing, if the schema is too old. */
-  boolean endRun(Token token, Outcome outcome, boolean endsWriters) {
+  void endRun(Token token, Outcome outcome, boolean endsWriters) {
     Object[] row =
-        OlderReleases.queryUnlessOld(
-            pool,
-            outcome.isScheduled() ? END_RUN : END_RUN + OlderReleases.REQUIRE_VERDICT_FOR_ONCE,
+        pool.query(
+            END_RUN,
             token.fence(),
             token.text(),
             outcome.hasFailed(),
             outcome.isCompleteCalled(),
             endsWriters);
-    if (row != null) {
-      outcome.setVerdict(new Verdict((Boolean) row[0], (String) row[1], (String) row[2]));
-    }
-    return row != null;
+    outcome.setVerdict(new Verdict((Boolean) row[0], (String) row[1], (String) row[2]));
   }
 
-  /** Does not wait for the release, because the lease may expire before the readers end. */
-  void endRunBesideReaders(Token token, Outcome outcome) {
-    if (endRun(token, outcome, false)) {
-      return;
-    }
-    boolean isHeld = true;
-    try {
-      if (outcome.isScheduled() && !outcome.isReleasedAsFailed()) {
-        OlderReleases.queryUnlessOld(pool, Lease.COMPLETE, token.fence(), token.text());
-      }
-    } catch (FencegateException e) {
-      if (RefusalReason.of(e) != RefusalReason.STALE) {
-        throw e;
-      }
-      isHeld = false;
-    }
-    readStored(token, outcome, isHeld);
-  }
-
-  /**
-   * Reads what a plain release or {@code complete} has stored for a scheduled time. The schema of
-   * 0.1.3 does not tell.
-   */
+  /** After a plain release, reads what it or {@code complete} has stored for a scheduled time. */
   void readStored(Token token, Outcome outcome, boolean wasHeld) {
-    Object[] row =
-        outcome.isScheduled()
-            ? OlderReleases.queryUnlessOld(pool, HAS_SUCCEEDED, token.fence(), token.text())
-            : null;
     boolean hasSucceeded =
-        row != null ? (Boolean) row[0] : wasHeld && !outcome.isReleasedAsFailed();
+        outcome.isScheduled()
+            ? (Boolean) pool.query(HAS_SUCCEEDED, token.fence(), token.text())[0]
+            : wasHeld && !outcome.isReleasedAsFailed();
     String cause =
         outcome.isCompleteCalled()
             ? "called complete, but that transaction did not commit"

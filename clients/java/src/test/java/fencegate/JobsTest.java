@@ -142,7 +142,7 @@ class JobsTest {
     new TransactionTemplate(new DataSourceTransactionManager(source))
         .executeWithoutResult(
             status -> {
-              LOCKS.once(fence, PERIOD, lease -> new JdbcTemplate(source).update(update));
+              LOCKS.oncePer(fence, PERIOD, lease -> new JdbcTemplate(source).update(update));
               if (!commits) {
                 status.setRollbackOnly();
               }
@@ -161,7 +161,7 @@ class JobsTest {
 
   @Test
   void interruptedJobHasFailed() throws Exception {
-    LOCKS.once(fence, PERIOD, lease -> Thread.currentThread().interrupt());
+    LOCKS.oncePer(fence, PERIOD, lease -> Thread.currentThread().interrupt());
     assertTrue(Thread.interrupted());
     assertOutcome("failed");
   }

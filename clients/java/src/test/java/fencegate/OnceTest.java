@@ -123,7 +123,7 @@ class OnceTest {
     var attempts = new AtomicInteger();
     try (var locks = clientWithOutage(() -> attempts.incrementAndGet() > 0)) {
       assertThrows(
-          NoAnswerException.class, () -> locks.once(fence, Duration.ofMillis(100), NOTHING));
+          NoAnswerException.class, () -> locks.oncePer(fence, Duration.ofMillis(100), NOTHING));
     }
     BooleanSupplier interruptedOutage =
         () -> {
@@ -140,7 +140,8 @@ class OnceTest {
   @Test
   void skipAfterAFailedRunIsAWarning() {
     assertEquals(RAN_AND_FAILED, LOCKS.oncePer(fence, PERIOD, Lease::markFailed));
-    List<String> warnings = warningsOf(() -> assertFalse(LOCKS.once(fence, PERIOD, NOTHING)));
+    List<String> warnings =
+        warningsOf(() -> assertEquals(LAST_RUN_FAILED, LOCKS.oncePer(fence, PERIOD, NOTHING)));
     assertTrue(warnings.toString().contains("the last run of " + fence + " failed"));
   }
 
@@ -411,18 +412,6 @@ class OnceTest {
   }
 
   @Test
-  void onceIsReleasedOnASchemaThatCannotJudgeIt() throws Exception {
-    sql("create database %s", fence);
-    try (var locks = new Fencegate(URL.replace("/postgres?", "/" + fence + "?"))) {
-      locks.migrate();
-      locks.service.pool.query("alter function fencegate.has_written rename to hidden; select 1");
-      assertEquals(RAN, locks.oncePer(fence, PERIOD, NOTHING));
-      assertEquals(ALREADY_DONE, locks.oncePer(fence, PERIOD, NOTHING));
-      assertNull(locks.service.pool.query("select from fencegate.latest_run"));
-    }
-  }
-
-  @Test
   void completeRejectsAutocommit() throws Exception {
     try (var pool = pool(URL, 1);
         Connection connection = pool.getConnection()) {
@@ -434,7 +423,7 @@ class OnceTest {
   }
 
   @Test
-  void onceWorksOnASchemaThatGivesNoReason() throws Exception {
+  void jobIsSkippedIfTheLookupOfTheReasonFails() throws Exception {
     sql("create database %s", fence);
     try (var locks = new Fencegate(URL.replace("/postgres?", "/" + fence + "?"))) {
       locks.migrate();

@@ -18,12 +18,12 @@ class PoolTest {
     sql("grant pg_write_all_data to %s", role);
     try (var locks = new Fencegate(URL, role, null);
         var lease = locks.lock(role, LockOptions.defaults().withTtl(Duration.ofSeconds(9)))) {
-      var others = new ArrayList<FutureTask<Boolean>>();
+      var others = new ArrayList<FutureTask<JobResult>>();
       for (int i = 0; i < 16; i++) {
-        others.add(inThread(() -> locks.once(name(), HOUR, Lease::check)));
+        others.add(inThread(() -> locks.oncePer(name(), HOUR, Lease::check)));
       }
       for (var other : others) {
-        assertTrue(other.get());
+        assertEquals(JobResult.RAN, other.get());
       }
       String isRenewed =
           "select expires_at > granted_at + '10 s' from fencegate.fences where name = '%s'";

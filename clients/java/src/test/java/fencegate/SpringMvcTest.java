@@ -52,7 +52,6 @@ class SpringMvcTest {
         @RequestAttribute(FencingTokenFilter.LEASE) Lease lease)
         throws SQLException {
       assertEquals(PREFIX + id, lease.name());
-      assertEquals(Lease.class.getName(), FencingTokenFilter.LEASE, "the name in earlier releases");
       if (moment.equals("before")) {
         steal(PREFIX + id);
       }
