@@ -55,11 +55,11 @@ func ExampleClient_Do() {
 	}
 }
 
-func ExampleClient_Once() {
+func ExampleClient_OncePer() {
 	// Every instance calls this at three o'clock, and one of them runs the work.
-	if ran, err := locks.Once(ctx, "nightly-billing", time.Hour, pay); err != nil {
+	if result, err := locks.OncePer(ctx, "nightly-billing", time.Hour, pay); err != nil {
 		log.Print(err)
-	} else if !ran {
+	} else if result != fencegate.Ran {
 		log.Print("another instance has begun this run")
 	}
 }

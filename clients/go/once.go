@@ -26,7 +26,7 @@ const (
 	RunningElsewhere Result = "running"
 	// LastRunFailed means that the run of [Client.OncePer] that started in this period did not succeed.
 	LastRunFailed Result = "failed"
-	// Skipped means that the database gave no reason, for example because its schema is older.
+	// Skipped means that the lookup of the reason has failed.
 	Skipped Result = "skipped"
 )
 
@@ -78,14 +78,6 @@ func (c *Client) OncePer(
 		s.Once = period
 		return require(period >= time.Microsecond, "the period has to be above zero, not %v", period)
 	})
-}
-
-// Once is [Client.OncePer] for a caller that only wants to know whether the work ran here.
-func (c *Client) Once(
-	ctx context.Context, name string, period time.Duration, work Work, options ...Option,
-) (ran bool, err error) {
-	result, err := c.OncePer(ctx, name, period, work, options...)
-	return result == Ran, err
 }
 
 func (c *Client) runJob(

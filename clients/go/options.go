@@ -35,7 +35,7 @@ func TTL(ttl time.Duration) Option {
 // Wait sets how long to wait for another holder, after which the error is [ErrLockHeld]. Zero does not wait.
 // By default only the context limits the wait, but it also fails 30 seconds into an outage.
 //
-// [Client.OnceFor], [Client.OncePer] and [Client.Once] ignore this option. For OnceFor, use [WaitForRun].
+// [Client.OnceFor] and [Client.OncePer] ignore this option. For OnceFor, use [WaitForRun].
 func Wait(wait time.Duration) Option {
 	return func(s *settings) error {
 		s.Wait = max(wait, 0)

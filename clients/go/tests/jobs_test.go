@@ -27,8 +27,8 @@ func TestHistoryShowsASuccessOnlyForWorkThatWasDone(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			work := func(ctx context.Context) error { return end(ctx, f, cancel) }
-			ran, err := f.locks.Once(ctx, f.name, time.Hour, work)
-			equal(t, ran, true)
+			result, err := f.locks.OncePer(ctx, f.name, time.Hour, work)
+			equal(t, result, fencegate.Ran)
 			equal(t, err == nil, name == "return")
 			equal(t, f.lastOutcome(), map[bool]string{true: "released", false: "failed"}[name == "return"])
 		})

@@ -56,7 +56,7 @@ func TestWaitForPostgresEndsWithThePeriodOrTheContext(t *testing.T) {
 	f := newFixture(t, (&network{isDown: true}).pgx(directURL))
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	expect(t, only(f.locks.Once(ctx, f.name, time.Millisecond, nothing)), fencegate.ErrNoAnswer)
+	expect(t, only(f.locks.OncePer(ctx, f.name, time.Millisecond, nothing)), fencegate.ErrNoAnswer)
 	time.AfterFunc(100*time.Millisecond, cancel)
 	expect(t, only(f.locks.OnceFor(ctx, f.name, day, nothing)), context.Canceled)
 }
@@ -65,8 +65,8 @@ func TestSkipAfterAFailedRunIsAWarning(t *testing.T) {
 	f, log := parallel(t), &strings.Builder{}
 	f.locks.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	fail := func(context.Context) error { return io.EOF }
-	expect(t, only(f.locks.Once(t.Context(), f.name, time.Hour, fail)), io.EOF)
-	equal(t, must(f.locks.Once(t.Context(), f.name, time.Hour, nothing)), false)
+	expect(t, only(f.locks.OncePer(t.Context(), f.name, time.Hour, fail)), io.EOF)
+	equal(t, must(f.locks.OncePer(t.Context(), f.name, time.Hour, nothing)), fencegate.LastRunFailed)
 	equal(t, strings.Contains(log.String(), f.sql("the last run of @ failed")), true)
 }
 
@@ -142,7 +142,7 @@ func TestCompleteSharesTheFateOfATransactionOfPgx(t *testing.T) {
 	equal(t, f.written(), 1)
 }
 
-func TestOnceWorksOnASchemaThatGivesNoReason(t *testing.T) {
+func TestJobIsSkippedIfTheLookupOfTheReasonFails(t *testing.T) {
 	connector := parallel(t).newDatabase()
 	locks, db := fencegate.New(connector), sql.OpenDB(connector)
 	defer locks.Close()
@@ -151,24 +151,4 @@ func TestOnceWorksOnASchemaThatGivesNoReason(t *testing.T) {
 	must(db.Exec("drop function fencegate.skip_reason"))
 	equal(t, must(locks.OncePer(t.Context(), "billing", time.Hour, nothing)), fencegate.Ran)
 	equal(t, must(locks.OncePer(t.Context(), "billing", time.Hour, nothing)), fencegate.Skipped)
-}
-
-// Such a schema has an end_run that would disconnect the reader.
-func TestOnceIsReleasedOnASchemaThatCannotJudgeIt(t *testing.T) {
-	connector := parallel(t).newDatabase()
-	locks := fencegate.New(connector)
-	db := sql.OpenDB(locks.GuardShared(connector))
-	defer locks.Close()
-	defer db.Close()
-	expect(t, locks.Migrate(t.Context()), nil)
-	must(db.Exec("alter function fencegate.has_written rename to hidden"))
-	reader := must(db.Begin())
-	must(locks.Once(t.Context(), "billing", time.Hour, func(ctx context.Context) error {
-		return only(reader.ExecContext(ctx, "select 1"))
-	}))
-	expect(t, reader.Commit(), nil)
-	eventually(t, "the release", func() bool {
-		return must(locks.OncePer(t.Context(), "billing", time.Hour, nothing)) == fencegate.AlreadyDone
-	})
-	expect(t, db.QueryRow("select from fencegate.latest_run").Scan(), sql.ErrNoRows)
 }

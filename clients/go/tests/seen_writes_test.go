@@ -111,7 +111,7 @@ func TestPostgresJudgesATransactionThatIsStillOpen(t *testing.T) {
 		"create table if not exists @.written ()": false,
 		"do $$ begin " + insert + "; end $$":      true,
 	} {
-		_, err := f.locks.Once(t.Context(), f.name+text[:2], time.Hour, func(ctx context.Context) error {
+		_, err := f.locks.OncePer(t.Context(), f.name+text[:2], time.Hour, func(ctx context.Context) error {
 			return only(must(f.db.BeginTx(ctx, nil)).Exec(f.sql(text)))
 		})
 		expectUncommitted(t, text, err, hasWritten)

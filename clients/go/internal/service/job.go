@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -16,12 +17,12 @@ const (
 	firstJobPause, longestJobPause = 50 * time.Millisecond, time.Second
 
 	selectSkipReason    = "select reason, detail from fencegate.skip_reason($1::text)"
-	selectSkipReasonFor = `select reason, detail
-		from fencegate.skip_reason($1::text, fencegate.scheduled_time($2::text)%s)`
+	selectSkipReasonFor = `select reason, detail from fencegate.skip_reason(
+		$1::text, fencegate.scheduled_time($2::text), backfill => $3::text::boolean)`
 )
 
 // Skip says why a job has got no lease: as a word of fencegate.skip_reason, and as a sentence. The reason is
-// empty if the database gave none.
+// empty if its lookup has failed.
 type Skip struct{ Reason, Detail string }
 
 // AcquireJob returns the lease for a request with Once or ScheduledFor, or else why the job is skipped. With
@@ -74,7 +75,7 @@ func (a *acquisition) outlastOutage(ctx context.Context) (*lease.Lease, error) {
 }
 
 // mayHoldUnknowingly reports whether the holder may be an earlier request of this acquisition. A retry does
-// not find its own lease after a failover, nor on an older schema after a crash.
+// not find its own lease after a failover.
 func (a *acquisition) mayHoldUnknowingly(ctx context.Context) bool {
 	if !a.hasLostAnswer() {
 		return false
@@ -105,8 +106,8 @@ func (a *acquisition) tryJob(ctx context.Context) (*lease.Lease, error) {
 func (s *Service) querySkip(ctx context.Context, request *Request) Skip {
 	sql, args := selectSkipReason, []string{request.Fences[0]}
 	if request.ScheduledFor != nil {
-		sql = fmt.Sprintf(selectSkipReasonFor, flagArgument("backfill", request.Backfill))
-		args = append(args, *request.ScheduledFor)
+		sql = selectSkipReasonFor
+		args = append(args, *request.ScheduledFor, strconv.FormatBool(request.Backfill))
 	}
 	row, err := s.acquisitions.Query(ctx, connection.RequestTimeout, sql, args...)
 	if err != nil {

@@ -92,18 +92,12 @@ func (s *Service) awaitVerdict(ctx context.Context, l *lease.Lease, report *runR
 func (s *Service) requestVerdict(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
 	args := append(l.Tokens().Lists(), strconv.FormatBool(report.failed),
 		strconv.FormatBool(report.calledComplete), strconv.FormatBool(!report.hasReaders))
-	sql := selectVerdict
-	if report.request.Once > 0 {
-		sql += requireVerdictForOnce
-	}
-	row, err := s.pool.Query(ctx, connection.RequestTimeout, sql, args...)
+	row, err := s.pool.Query(ctx, connection.RequestTimeout, selectVerdict, args...)
 	if err == nil && row[4] != "" {
 		// The wait for a standby may have been cancelled. A repeated call waits again.
-		row, err = s.pool.QueryDurably(ctx, connection.RequestTimeout, sql, args...)
+		row, err = s.pool.QueryDurably(ctx, connection.RequestTimeout, selectVerdict, args...)
 	}
-	if lease.SQLState(err) == undefinedFunction {
-		return s.endRunOnOldSchema(ctx, l, report)
-	} else if err != nil {
+	if err != nil {
 		return verdict{}, err
 	}
 	return verdict{row[0] == "succeeded", row[1], row[2], row[3] == "held"}, nil
