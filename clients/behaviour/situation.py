@@ -38,6 +38,7 @@ SIGNALS = {
 }
 # The modes of the adapter's command `guarded`.
 MODES = {"runs": "autocommit", "runs in a transaction": "transaction", "enters and runs": "enter"}
+SCHEMA = Path(__file__).resolve().parents[2] / "sql/schema.sql"
 TURNS = 20
 SHORT_TTL_MS = 4000
 GRANT_TIME = "floor(extract(epoch from granted_at))"
@@ -233,6 +234,10 @@ class Situation:
                 self.require_standby("missing" if which == "a" else "")
             case ["operator", "cancels", "the", "wait", "for", "the", "standby"]:
                 eventually(self.cancel_standby_wait)
+            case ["operator", "moves", "to", "an", "empty", "database"]:
+                self.move_to_empty_database()
+            case ["operator", "installs", "the", "schema"]:
+                self.sql(SCHEMA.read_text())
             case ["operator", "steals", fence]:
                 self.sql(f"select fencegate.force_release({self.name(fence)})")
                 self.sql(f"select fencegate.acquire({self.name(fence)})")
@@ -482,6 +487,14 @@ class Situation:
         self.sql(f"""create role "{login}" login password '{password}' in role {owner}""")
         self.sql(f'alter role "{login}" set role {owner}; alter role "{login}" {option}')
         self.database = re.sub("//.*@", f"//{login}:{password}@", self.database)
+
+    def move_to_empty_database(self) -> None:
+        """The operator and later processes use a new database."""
+        name = self.prefix + "database"
+        self.sql(f'create database "{name}"')
+        self.sql.close()
+        self.database = urlsplit(os.environ["DATABASE_URL"])._replace(path=name).geturl()
+        self.sql = Psql(self.database)
 
     def require_standby(self, name: str) -> None:
         self.standby = name
