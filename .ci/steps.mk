@@ -121,7 +121,6 @@ test-deploy: ## Check the files for Kubernetes and systemd
 # the machine with the gateways.
 http-%: export TTL := 6
 http-%: export TABLE := progress
-http-%: export REDIRECTS := 1
 http-%: export FENCEGATE_API_KEY = $(GATEWAY_API_KEY)
 http-%: export FENCEGATE_CA = $(GATEWAY_CA)
 http-python:
