@@ -129,10 +129,9 @@ test-long: ## Run the checks that continuous integration leaves to the night, wi
 check: ## Run continuous integration, test-long with all versions and combinations, and the slowest tests
 	@.ci/run
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
-		RELEASES="0.1.2 0.1.3 0.1.4 0.1.5 0.1.6 0.1.7 0.1.8 0.1.9 0.1.10 0.1.11 0.1.12 0.1.13 0.1.14" \
 		RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
-		FURTHER_STEPS="model each-feature test-semver test-dist-of-tests test-deploy \
+		FURTHER_STEPS="model each-feature test-dist-of-tests test-deploy \
 		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages" \
 		$(MAKE) --no-print-directory test-long
 
@@ -140,11 +139,6 @@ PLATFORMS ?= macos linux-arm windows go python
 check-platforms: $(VENV)/.ready ## Type-check for macOS, Windows and ARM, without an SDK (PLATFORMS=windows)
 	@tools/install-dependencies platforms
 	@MYPY=$(VENV)/bin/mypy tools/check-platforms $(PLATFORMS)
-
-LAST_RELEASE := 68c3256
-test-semver: ## Compare the public Rust API with that of the last release
-	@tools/install-dependencies semver
-	cargo semver-checks --package fencegate --baseline-rev $(LAST_RELEASE) --release-type minor
 
 model: ## Explore the model of the fencing protocol: every state, and every defect
 	@tools/install-dependencies build

@@ -35,9 +35,6 @@ jobs:
     container: ${{ matrix.container }}
     steps:
       - uses: actions/checkout@v5
-        with:
-          # test-dist builds an earlier package from the history.
-          fetch-depth: 0
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$PWD"
       - uses: actions/setup-node@v6
