@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 
 from testbed.checks import TIMEOUT, wait_until
 from testbed.cluster import Cluster
+from testbed.network import CUT, NORMAL, SLOW
 from testbed.patroni import PatroniCluster
-from testbed.relay import CUT, NORMAL, SLOW
 
 # The seconds until the primary is restarted or replaced.
 PRIMARY_DOWNTIME = 5

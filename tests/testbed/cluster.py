@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from subprocess import Popen
 
-from . import relay
+from . import network
 from .checks import query, wait_until
 from .production import Production
 from .servers import ROOT, Servers, accepts_connections, addresses, answers
@@ -65,7 +65,7 @@ class Cluster(Production):
         url = (self.folder / f"{setting}.url").read_text()
         ports = {target: self.servers.free_port() for target in PORT.findall(url)}
         name = f"relay-{setting}-{len(self.relays[setting])}"
-        command = [sys.executable, relay.__file__, *(f"{port}:{target}" for target, port in ports.items())]
+        command = [sys.executable, network.__file__, *(f"{port}:{target}" for target, port in ports.items())]
         self.servers.start(name, command, lambda: all(map(accepts_connections, ports.values())))
         self.relays[setting].append(self.servers.processes[name])
         return f"--{setting}={PORT.sub(lambda target: str(ports[target[0]]), url)}"
