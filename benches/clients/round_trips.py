@@ -20,8 +20,8 @@ from typing import IO, cast
 
 import psycopg
 
-from behaviour.network import Network
 from servers import ROOT, fencegate
+from testbed.network import Network
 
 COLUMNS = [
     "further round trips under a lock",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import select
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -12,7 +13,8 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from network import Network
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+from testbed.network import Network
 
 TIMEOUT = 45
 

@@ -215,8 +215,7 @@ def main() -> int:
         sys.exit(parser.format_help())
     names, known = options.clients or [*JOB_ADAPTERS, *ADAPTERS], CLIENTS | JOB_ADAPTERS
     adapters = {name: known[name] for name in names} if set(names) <= set(known) else {names[0]: names}
-    # tools/test-released-clients runs this file beside the tables of older releases.
-    tables = [options.table] if options.table else [*filter(Path.exists, TABLES)]
+    tables = [options.table] if options.table else TABLES
     tests = [
         test
         for client, adapter in adapters.items()

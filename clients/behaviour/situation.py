@@ -21,13 +21,13 @@ from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
-from network import fatal_error
 from process import TIMEOUT, Failure, Process, eventually
 from psql import Psql, application_url
 from standby import Standby
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 import servers
+from testbed.network import fatal_error
 
 SIGNALS = {
     "pause": signal.SIGSTOP,

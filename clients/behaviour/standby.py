@@ -13,7 +13,6 @@ from process import eventually
 from psql import Psql
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-# Not its names: tools/test-released-clients loads this file beside an older servers.py, which lacks them.
 import servers
 
 # The checkpoint of one base backup can remove the WAL that another standby still needs, until that

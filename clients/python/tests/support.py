@@ -18,8 +18,8 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util import greenlet_spawn
 
 ROOT = Path(__file__).parents[3]
-sys.path.append(str(ROOT / "clients"))
-from behaviour import network  # noqa: E402
+sys.path += [str(ROOT / "clients"), str(ROOT / "tests")]
+from testbed import network  # noqa: E402
 
 DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
 

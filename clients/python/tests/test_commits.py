@@ -10,8 +10,8 @@ import psycopg
 import pytest
 from conftest import URL, eventually
 from support import DRIVERS, Network, Sql, Steal, make_engine
+from testbed.network import fatal_error
 
-from behaviour.network import fatal_error
 from fencegate import Client, Error, LeaseLost, OpenTransaction, OutcomeUnknown, held
 from fencegate._route import Route
 

@@ -17,9 +17,9 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from conftest import URL, eventually
 from support import DRIVERS, Network, Sql, make_engine, pay, python, run_blocking
 from test_django import Invoice, connection
+from testbed.network import fatal_error
 
 import fencegate
-from behaviour.network import fatal_error
 from fencegate import Client, Lease, LeaseLost
 from fencegate._lease import leaders
 
