@@ -1,4 +1,4 @@
-# The make targets of continuous integration, and the core's tests on every supported Postgres and on macOS.
+# The plan of continuous integration, and the core's tests on every supported Postgres and on macOS.
 name: pull request
 on:
   pull_request:
@@ -36,7 +36,7 @@ jobs:
             ~/.m2/repository
             ~/.npm
             ~/go/pkg/mod
-          key: packages-${{ hashFiles('Makefile', '.ci/steps.mk', 'clients/**/go.sum', 'clients/*/pom.xml', 'clients/*/pyproject.toml', 'clients/**/package-lock.json') }}
+          key: packages-${{ hashFiles('Makefile', 'tests/run/*', 'clients/**/go.sum', 'clients/*/pom.xml', 'clients/*/pyproject.toml', 'clients/**/package-lock.json') }}
           restore-keys: packages-
       - run: .ci/run
 

@@ -41,13 +41,13 @@ jobs:
         with:
           node-version: 24
       - uses: dtolnay/rust-toolchain@stable
-      - name: Install the servers that test-dist starts
+      - name: Install the servers that tests/run/dist starts
         if: runner.os == 'macOS'
         run: |
           brew install postgresql@17 pgbouncer redis
           echo "$(brew --prefix postgresql@17)/bin" >> "$GITHUB_PATH"
       - run: make dist
-      - run: make test-dist
+      - run: tests/run/dist
       - name: Leave the files that are the same for every platform to one job
         if: matrix.os != 'ubuntu-24.04'
         run: rm dist/*-none-any.whl dist/fencegate-[0-9]*.tgz dist/*.sql

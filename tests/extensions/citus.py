@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""fencegate on a Citus cluster of a coordinator and two workers, judged by the rows: `make test-citus`.
+"""fencegate on Citus with a coordinator and two workers, judged by the rows: `tests/run/extensions citus`.
 
     citus.py [CLIENT ...]      also tests the guards of these clients, which have to be built: python go
 

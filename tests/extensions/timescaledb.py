@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Protected hypertables of TimescaleDB, judged by the rows: `make test-timescaledb`.
+"""Protected hypertables of TimescaleDB, judged by the rows: `tests/run/extensions timescaledb`.
 
 FENCEGATE_TEST_POSTGRES=/path/to/bin chooses a Postgres that has TimescaleDB.
 """

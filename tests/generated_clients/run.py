@@ -1,4 +1,4 @@
-"""Generates clients as docs/writing-a-client.md says, and uses them: `make test-generated-client`.
+"""Generates clients as docs/writing-a-client.md says, and uses them: `tests/run/generated-clients`.
 
 Java, Go and Python send requests to a gateway on etcd. TypeScript is type-checked, and Ruby is loaded. The
 programs in this folder compile only beside a generated client, so their linters run here, too.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Sends generated requests to one table, and the equivalent SQL to its twin: `make test-twin-tables`.
+"""Sends generated requests to one table, and the equivalent SQL to its twin: `tests/run/twin-tables`.
 
 Both must end with the same rows, the same SQLSTATE, and the same number of runs of each trigger. The
 upserts of keys.py have a second judge: the same rows, sent to a third table one at a time.

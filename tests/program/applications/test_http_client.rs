@@ -1,8 +1,8 @@
-//! `tools/test-http-client`, which tests clients of the HTTP API, is tested with a correct client and two faulty ones.
+//! `tests/run/http-client`, which tests clients of the HTTP API, is tested with a correct client and two faulty ones.
 
 use crate::terminal::Terminal;
 
-const TOOL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/test-http-client");
+const TOOL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/run/http-client");
 
 async fn terminal() -> Terminal {
     let mut terminal = Terminal::with_gateway(&[]).await;
