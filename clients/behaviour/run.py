@@ -114,7 +114,7 @@ ADAPTERS = {
     # With this variable, Node.js takes a tenth of a second longer to start.
     "typescript": ["env", "-u", "NODE_EXTRA_CA_CERTS", "node", str(FOLDER / "adapter.mjs")],
 }
-# With those that tools/test-java and tools/test-go build.
+# With those that tests/run/java and tests/run/go build.
 CLIENTS = {
     **ADAPTERS,
     "java": ["java", f"@{FOLDER.parent}/java/target/adapter"],

@@ -3,7 +3,7 @@
 
     clients/servers.py --schema RELEASE/sql/schema.sql clients/behaviour/upgrade.py RELEASE python go
 
-RELEASE is a checkout in which these clients are built. tools/test-released-clients makes one.
+RELEASE is a checkout in which these clients are built. tests/run/released-clients makes one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-// Package tests runs the client on real servers, which tools/test-go starts.
+// Package tests runs the client on real servers, which tests/run/go starts.
 package tests
 
 import (
@@ -31,7 +31,7 @@ var (
 
 func TestMain(m *testing.M) {
 	if os.Getenv("PGBOUNCER_URL") == "" {
-		fmt.Fprintln(os.Stderr, "these tests need servers: run tools/test-go")
+		fmt.Fprintln(os.Stderr, "these tests need servers: run tests/run/go")
 		os.Exit(1)
 	}
 	admin = sql.OpenDB(pgxConnector(directURL + "&synchronous_commit=off"))

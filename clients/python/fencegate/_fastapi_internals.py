@@ -4,7 +4,7 @@ FastAPI has no hook for the order in which dependencies end. It keeps them on tw
 scope. `Exits` takes them from there, and _fastapi_ending.py decides when they end.
 
 If a version of FastAPI lacks what this needs, the order stays FastAPI's own, and `require_token` warns of a
-route that depends on it. `make test-fastapi-versions` tests the oldest supported version.
+route that depends on it. `tests/run/versions fastapi` tests the oldest supported version.
 """
 
 from __future__ import annotations

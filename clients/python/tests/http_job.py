@@ -1,4 +1,4 @@
-"""The program that tools/test-http-client asks for, with TABLE. `make test-http-client` runs it."""
+"""The program that tests/run/http-client asks for, with TABLE. `make test-http-client` runs it."""
 
 import os
 import sys

@@ -1,6 +1,6 @@
 //! Pays an invoice with each database library: under a lease that is held, and under one that is lost.
 //!
-//!     tools/test-rust-libraries
+//!     tests/run/rust-libraries
 //!
 //! It changes only the table of `schema.sql`, which the manual's copies of these recipes call `invoice`.
 

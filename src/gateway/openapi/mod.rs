@@ -3,7 +3,7 @@
 //! Each route is registered together with its description. This file adds the parts that the macros cannot
 //! express.
 //!
-//! Code generators must be able to translate every schema, and `make test-generated-client` runs them. So the
+//! Code generators must translate every schema, and `tests/run/generated-clients` runs them. So the
 //! bodies of writes of rows are untyped: their shape depends on the request, and a generated client that
 //! cannot tell the alternatives apart reports an error for a write that has committed. And no pattern has an
 //! escape above ASCII, which Ruby cannot load.

@@ -114,7 +114,7 @@ fn objects(pointer: &str, part: &Value) -> Vec<String> {
     found
 }
 
-/// `make test-generated-client` gives the description to the generators.
+/// `tests/run/generated-clients` gives the description to the generators.
 #[tokio::test]
 async fn both_paths_serve_a_description_that_generators_can_translate() {
     let client = sqlite_client().await;

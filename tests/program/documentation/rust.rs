@@ -1,4 +1,4 @@
-//! The pages about Rust show the code that `tools/test-rust-libraries` runs. Their other code is in doctests.
+//! The pages about Rust show the code that `tests/run/rust-libraries` runs. Their other code is in doctests.
 
 use std::fs;
 

@@ -20,7 +20,7 @@ const testTimeout = time.Minute
 func TestMain(m *testing.M) {
 	switch {
 	case os.Getenv("APISERVER_URL") == "":
-		fmt.Fprintln(os.Stderr, "these tests need servers: run make test-kubernetes")
+		fmt.Fprintln(os.Stderr, "these tests need servers: see `kubernetes` in tests/run/go")
 		os.Exit(1)
 	case os.Getenv("IS_POD") != "":
 		main()

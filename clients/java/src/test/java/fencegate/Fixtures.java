@@ -25,7 +25,7 @@ import java.util.logging.Logger;
 import org.junit.jupiter.api.function.Executable;
 import org.postgresql.PGConnection;
 
-/** The servers that tools/test-java has started, and what an operator does with them. */
+/** The servers that tests/run/java has started, and what an operator does with them. */
 public final class Fixtures {
   public static final String URL = jdbcUrl("DATABASE_URL");
   public static final Fencegate LOCKS = new Fencegate(URL);
@@ -36,7 +36,7 @@ public final class Fixtures {
   private Fixtures() {}
 
   static String variable(String name) {
-    return Objects.requireNonNull(System.getenv(name), name + " is not set: run tools/test-java");
+    return Objects.requireNonNull(System.getenv(name), name + " is not set: run tests/run/java");
   }
 
   static String jdbcUrl(String variable) {

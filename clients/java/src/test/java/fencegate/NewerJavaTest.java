@@ -8,9 +8,7 @@ import java.time.Duration;
 import java.util.concurrent.FutureTask;
 import org.junit.jupiter.api.Test;
 
-/**
- * Threads changed with Java 21. tools/test-java also runs this on the newest Java that it finds.
- */
+/** Threads changed with Java 21. `tests/run/java versions` also runs this on the newest Java. */
 @SuppressWarnings("try") // A lease guards its block without being named in it.
 class NewerJavaTest {
   private final String fence = name();
