@@ -5,6 +5,7 @@ mod applications;
 mod commands;
 mod compatibility;
 mod connections;
+mod database_url;
 mod documentation;
 mod install_dependencies;
 mod run;

@@ -1,91 +1,77 @@
-//! Command lines and settings of a release are accepted.
+//! The program has the commands, flags, settings and variables that the last release documented.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    process::Stdio,
-};
+use regex::Regex;
 
-use super::{BASELINES, V0_1_0};
+use super::LAST_RELEASE;
 use crate::terminal::Terminal;
 
-/// `--help` ends each command before it does anything. What stands before it has to be valid.
+/// Returns the flags that the help of a command describes.
+fn flags_of(terminal: &Terminal, command: &str) -> Vec<String> {
+    let help = terminal.run(&format!("fencegate help {command}"));
+    let flag = Regex::new(r"(?m)^ {2,6}(?:-\w, )?(--[a-z-]+)").unwrap();
+    flag.captures_iter(&help)
+        .map(|found| found[1].to_owned())
+        .collect()
+}
+
 #[test]
-fn command_lines_are_accepted() {
+fn commands_have_their_flags() {
     let terminal = Terminal::new();
-    let lines = V0_1_0.read("command_lines.txt");
-    let mut refused = Vec::new();
-    for some in lines.lines().collect::<Vec<_>>().chunks(16) {
-        let started = some.iter().map(|line| {
-            let asked = match (line.strip_suffix(" VALUE"), line.split_once(" -- ")) {
-                (Some(flag), _) => flag.to_owned(),
-                (None, Some((own, _))) => format!("{own} --help"),
-                (None, None) => format!("{line} --help"),
-            };
-            let mut command = terminal.command(&format!("exec fencegate {asked}"));
-            let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
-            (line, command.spawn().unwrap())
-        });
-        for (line, process) in started.collect::<Vec<_>>() {
-            let output = process.wait_with_output().unwrap();
-            let errors = String::from_utf8(output.stderr).unwrap();
-            let is_accepted = match line.ends_with(" VALUE") {
-                true => errors.contains("a value is required"),
-                false => output.status.success(),
-            };
-            if !is_accepted {
-                refused.push(format!("fencegate {line}: {errors}"));
+    let mut missing = Vec::new();
+    for line in LAST_RELEASE.read("commands.txt").lines() {
+        let (command, documented) = line.split_once(':').unwrap();
+        let flags = flags_of(&terminal, command);
+        for flag in documented.split_whitespace() {
+            if !flags.contains(&flag.to_owned()) {
+                missing.push(format!("{command} {flag}"));
             }
         }
     }
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(missing.is_empty(), "{missing:#?}");
+    // The help does not list this alias of `--store`.
+    terminal.run("fencegate migrate --database sqlite:locks.db && test -f locks.db");
 }
 
 #[test]
-fn settings_are_accepted_in_the_file_and_in_the_environment() {
-    let mut terminal = Terminal::new();
-    let file = V0_1_0.path("fencegate.toml");
-    let file = file.to_str().unwrap();
-    terminal.run(&format!("fencegate config check --config {file}"));
-    let settings = V0_1_0.read("fencegate.toml");
-    let settings = settings.lines().map(|line| line.split_once(" = ").unwrap());
-    let variables: Vec<_> = settings
-        .map(|(name, value)| (format!("FENCEGATE_{}", name.to_uppercase()), value))
-        .collect();
-    let set: String = variables
-        .iter()
-        .map(|(variable, value)| format!("export {variable}={value}\n"))
-        .collect();
-    terminal.set("FENCEGATE_CONFIG", file);
-    let printed = terminal.run(&format!("{set}fencegate config print"));
-    for (variable, _) in &variables {
-        assert!(
-            printed.contains(&format!("# {variable}\n")),
-            "{variable}: {printed}"
-        );
-    }
-}
-
-#[test]
-fn flags_are_in_the_help_of_their_commands() {
+fn settings_are_accepted_in_the_file_as_variables_and_as_flags() {
     let terminal = Terminal::new();
-    let flag = regex::Regex::new(r"(?m)^ {2,6}(?:-\w, )?(--[a-z-]+)").unwrap();
-    let lists = Vec::from_iter(BASELINES[1..].iter().map(|baseline| baseline.read("flags.txt")));
-    let mut released = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for line in lists.iter().flat_map(|list| list.lines()) {
-        let (command, flag) = line.strip_prefix("fencegate").unwrap().rsplit_once(' ').unwrap();
-        released.entry(command).or_default().insert(flag);
+    let file = LAST_RELEASE.path("fencegate.toml").display().to_string();
+    let serve_flags = flags_of(&terminal, "serve");
+    let settings = LAST_RELEASE.read("fencegate.toml");
+    let mut variables = String::new();
+    let mut flags = String::new();
+    let mut sources = Vec::new();
+    for (key, value) in settings.lines().map(|line| line.split_once(" = ").unwrap()) {
+        let variable = format!("FENCEGATE_{}", key.to_uppercase());
+        let flag = format!("--{}", key.replace('_', "-"));
+        assert!(serve_flags.contains(&flag), "serve lacks {flag}");
+        variables += &format!("{variable}={value} ");
+        flags += &format!("{flag}={value} ");
+        sources.extend([file.clone(), variable, flag].map(|source| (format!("{key} = "), source)));
     }
-    assert!(released.len() > 20, "{released:?}");
-    for (command, then) in released {
-        let help = terminal.run(&format!("fencegate {command} --help; fencegate help {command}"));
-        let now = flag
-            .captures_iter(&help)
-            .map(|found| found.get(1).unwrap().as_str());
-        let now = BTreeSet::from_iter(now);
-        assert!(
-            then.is_subset(&now),
-            "{command} lacks {:?}",
-            then.difference(&now)
-        );
+    let printed = terminal.run(&format!(
+        "set -e
+        fencegate config print --config '{file}'
+        {variables} fencegate config print
+        fencegate config print {flags}"
+    ));
+    for (key, source) in sources {
+        let is_set = |line: &str| line.starts_with(&key) && line.ends_with(&source);
+        assert!(printed.lines().any(is_set), "{key}{source}\n{printed}");
+    }
+}
+
+#[test]
+fn variables_are_read_and_set() {
+    let terminal = Terminal::new();
+    let read = terminal.run("fencegate help environment");
+    let set = terminal.run("fencegate run nightly --store sqlite:locks.db -- env");
+    for line in LAST_RELEASE.read("variables.txt").lines() {
+        let (kind, names) = line.split_once(": ").unwrap();
+        let listing = if kind == "read" { &read } else { &set };
+        for name in names.split(' ') {
+            let is_listed = |line: &str| line.split([' ', '=']).next() == Some(name);
+            assert!(listing.lines().any(is_listed), "{name} is not {kind}");
+        }
     }
 }

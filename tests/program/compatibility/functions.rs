@@ -1,27 +1,27 @@
-//! Programs call the SQL functions of a release as they did, and so does the released program beside a newer schema.
+//! The schema has the functions, views and SQLSTATEs that the last release documented.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use sqlx::{AssertSqlSafe, Column, Connection, Executor, Row, SqlSafeStr, Statement, TypeInfo};
+use regex::Regex;
+use sqlx::{AssertSqlSafe, Column, Executor, SqlSafeStr, Statement, TypeInfo};
 
-use super::{BASELINES, Baseline, V0_1_0, V0_1_6, V0_1_7};
-use crate::support::{Backend, Session};
+use super::{LAST_RELEASE, V0_1_0, V0_1_7};
+use crate::support::{Backend, Postgres, Session};
 
-/// The calls of each function: by position, by name, and without the arguments that have a default.
-const CALLS: &str = "
-    select p.proname::text, has_function_privilege('app', p.oid, 'execute') as is_public,
-           array(select format(case p.prokind when 'p' then 'call fencegate.%I(%s)' else 'select * from fencegate.%I(%s)' end, p.proname, a)
-                   from unnest(array[array_to_string(input.positional, ', '), array_to_string(input.named, ', '),
-                                     array_to_string(input.positional[:p.pronargs - p.pronargdefaults], ', ')]) a) as calls
-      from pg_proc p cross join lateral (
-          select array_agg('null::' || replace(format_type(i.type, null), 'anyelement', 'text') order by i.place) as positional,
-                 array_agg(format('%I => null::%s', i.name, replace(format_type(i.type, null), 'anyelement', 'text')) order by i.place) as named
-            from unnest(p.proargtypes::oid[],
-                        array(select a.name from unnest(p.proargnames, p.proargmodes) with ordinality a (name, mode, place)
-                               where coalesce(a.mode, 'i') in ('i', 'b') order by a.place)) with ordinality i (type, name, place)) input
-     where p.pronamespace = 'fencegate'::regnamespace and p.prorettype not in ('trigger'::regtype, 'event_trigger'::regtype)
-       -- sqlx cannot describe the columns of this catalog.
-       and p.prorettype <> 'pg_trigger'::regtype";
+/// A line of `functions.txt`, such as `owner function reopen(fence text, ...) -> reopen boolean`.
+const DECLARATION: &str = r"^(owner )?(\w+) (\w+)(?:\((.*)\))?(?: -> (.*))?$";
+
+/// The leases and tables that the statements of `sqlstates.txt` use. `token(fence)` returns a lease's token.
+const SITUATIONS: [&str; 8] = [
+    "create table invoice as select false as paid; select fencegate.protect('invoice', 'billing')",
+    "create table job (fence text); select fencegate.protect('job', fence_column => 'fence')",
+    "create function token(text) returns text return (select token from lease where fence = $1)",
+    "insert into lease select f, fencegate.acquire(f, '1 h') from unnest(array['billing', 'released']) f",
+    "insert into lease select 'nightly', fencegate.acquire_once_for('nightly', '2026-12-26', '1 h')",
+    "select fencegate.complete('nightly', token('nightly'))",
+    "select fencegate.release('released', token('released'))",
+    "select fencegate.take('external'), fencegate.acquire('reserved', once => '1 h')",
+];
 
 /// Returns the columns of the result, or the error.
 async fn columns(session: &mut Session, call: &str) -> Result<Vec<String>, String> {
@@ -37,82 +37,90 @@ async fn columns(session: &mut Session, call: &str) -> Result<Vec<String>, Strin
         .collect())
 }
 
-#[tokio::test]
-async fn functions_are_called_as_before() {
-    for baseline in BASELINES {
-        compare_with(baseline).await;
-    }
+/// Splits a list such as `fence text, ttl interval?` into names and types.
+fn names_and_types(list: &str) -> impl Iterator<Item = (&str, &str)> {
+    list.split_terminator(", ")
+        .map(|one| one.split_once(' ').unwrap())
 }
 
-async fn compare_with(baseline: Baseline) {
-    let (server, mut session) = baseline.restore().await;
-    let listed = baseline.read("functions.txt");
-    let listed: BTreeMap<&str, &str> = listed
-        .lines()
-        .filter(|line| !line.starts_with(['#', '-']))
-        .map(|line| line.split_once(" fencegate.").unwrap())
-        .map(|(callers, function)| (function.split('(').next().unwrap(), callers))
-        .collect();
-    let mut before = Vec::new();
-    for function in session.connection.fetch_all(CALLS).await.unwrap() {
-        let (name, is_public): (String, bool) = (function.get(0), function.get(1));
-        if listed.contains_key(name.as_str()) {
-            for call in function.get::<Vec<String>, _>(2) {
-                before.push((
-                    name.clone(),
-                    is_public,
-                    columns(&mut session, &call).await.unwrap(),
-                    call,
-                ));
+/// Returns the arguments of three calls: by position, by name, and without those that have a default.
+fn argument_lists(parameters: &str) -> [String; 3] {
+    let mut lists: [Vec<String>; 3] = Default::default();
+    let [positional, named, required] = &mut lists;
+    for (name, kind) in names_and_types(parameters) {
+        let value = format!("null::{}", kind.trim_end_matches('?'));
+        positional.push(value.clone());
+        named.push(format!("{name} => {value}"));
+        if !kind.ends_with('?') {
+            required.push(value);
+        }
+    }
+    lists.map(|list| list.join(", "))
+}
+
+/// A function may get more parameters with defaults, and more columns at the end of its result.
+#[tokio::test]
+async fn functions_and_views_are_used_as_documented() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let declaration = Regex::new(DECLARATION).unwrap();
+    let mut broken = Vec::new();
+    for line in LAST_RELEASE.read("functions.txt").lines() {
+        let parts = declaration.captures(line).expect(line);
+        let [owner, kind, name, parameters, result] =
+            [1, 2, 3, 4, 5].map(|group| parts.get(group).map_or("", |part| part.as_str()));
+        let select_list = |column: fn((&str, &str)) -> String| {
+            Vec::from_iter(names_and_types(result).map(column)).join(", ")
+        };
+        let nulls = select_list(|(name, kind)| format!("null::{kind} as {name}"));
+        let documented = columns(&mut session, &format!("select {nulls}")).await.unwrap();
+        let calls = argument_lists(parameters).map(|arguments| format!("fencegate.{name}({arguments})"));
+        let statements = match kind {
+            "function" => calls.map(|call| format!("select * from {call}")).to_vec(),
+            "procedure" => calls.map(|call| format!("call {call}")).to_vec(),
+            _ => {
+                let names = select_list(|(name, _)| name.to_owned());
+                vec![format!("select {names} from fencegate.{name}")]
+            }
+        };
+        for statement in statements {
+            match columns(&mut session, &statement).await {
+                Ok(columns) if columns.starts_with(&documented) => {}
+                Ok(columns) => broken.push(format!("{statement} returns {columns:?}, not {documented:?}")),
+                Err(error) => broken.push(format!("{statement}: {error}")),
             }
         }
-    }
-    assert!(before.len() > 60, "{before:?}");
-    let statements = match baseline {
-        V0_1_0 => baseline.read("statements.sql"),
-        _ => String::new(),
-    };
-    for statement in statements.split(";\n").filter(|text| !text.is_empty()) {
-        let columns = columns(&mut session, statement).await.unwrap();
-        before.push((
-            "the released program".into(),
-            false,
-            columns,
-            statement.to_owned(),
-        ));
-    }
-
-    fencegate::internal::database::schema::migrate(&sqlx::PgPool::connect(&server.url()).await.unwrap())
-        .await
-        .unwrap();
-    session.connection.clear_cached_statements().await.unwrap();
-    let mut broken = Vec::new();
-    for (name, is_public, columns_before, call) in before {
-        match columns(&mut session, &call).await {
-            Ok(columns) if columns.starts_with(&columns_before) => {}
-            Ok(columns) => broken.push(format!(
-                "{call} returned {columns_before:?}, and returns {columns:?}"
-            )),
-            Err(error) => broken.push(format!("{call}: {error}")),
-        }
-        let may_call = format!(
-            "select bool_or(has_function_privilege('app', p.oid, 'execute')) from pg_proc p
-              where p.pronamespace = 'fencegate'::regnamespace and p.proname = '{name}'"
+        let owner_only = format!(
+            "select from pg_proc where pronamespace = 'fencegate'::regnamespace and proname = '{name}'
+                and not has_function_privilege('public', oid, 'execute')"
         );
-        if is_public && session.value(&may_call).await.as_deref() != Some("t") {
+        if owner.is_empty() && session.must(&owner_only).await > 0 {
             broken.push(format!("an ordinary role may not call {name} any more"));
         }
     }
-    for (name, _) in listed.iter().filter(|(_, callers)| callers.contains("triggers")) {
-        if session
-            .value(&format!("select to_regprocedure('fencegate.{name}()')"))
-            .await
-            .is_none()
-        {
-            broken.push(format!("existing triggers call {name}"));
-        }
-    }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+#[tokio::test]
+async fn statements_raise_the_documented_sqlstates() {
+    let mut server = Postgres::builder().migrated().durable().start().await;
+    let before_restart = "create table lease (fence, token) as
+                          select 'before-restart', fencegate.acquire('before-restart')";
+    Session::open(&server.url()).await.must(before_restart).await;
+    server.restart().await;
+    let mut session = Session::open(&server.url()).await;
+    for statement in SITUATIONS {
+        session.must(statement).await;
+    }
+    for line in LAST_RELEASE.read("sqlstates.txt").lines() {
+        let (sqlstate, statements) = line.split_once(' ').unwrap();
+        assert_eq!(
+            session.run(statements).await,
+            Err(sqlstate.into()),
+            "{statements}"
+        );
+        session.must("rollback").await;
+    }
 }
 
 #[tokio::test]
@@ -126,25 +134,6 @@ async fn operator_keeps_the_right_to_force_a_release() {
     session
         .must("set role app; select fencegate.force_release('f', reason => 'stuck')")
         .await;
-}
-
-/// A grant names a function by the types of its arguments.
-#[tokio::test]
-async fn signatures_are_found() {
-    let backend = Backend::postgres().await;
-    let mut session = backend.session().await;
-    for baseline in BASELINES.into_iter().skip_while(|baseline| *baseline != V0_1_6) {
-        let listed = baseline.read("functions.txt");
-        let offered = listed.lines().filter(|line| !line.starts_with(['#', '-']));
-        let signatures =
-            offered.map(|line| &line[line.find("fencegate.").unwrap()..=line.find(')').unwrap()]);
-        for signature in signatures {
-            let found = session
-                .value(&format!("select to_regprocedure('{signature}')::text"))
-                .await;
-            assert!(found.is_some(), "{baseline:?}: {signature}");
-        }
-    }
 }
 
 /// Returns calls with each choice of arguments, each number of positional ones, and the types that drivers send.

@@ -1,14 +1,15 @@
-//! The gateway has the routes and fields of a release.
+//! The gateway has the routes, fields and problem types that the last release documented.
 //!
-//! A line of `http.txt` is a fact, such as `Lease always has: [fence, token]`. A later release may add names to
-//! it, or remove names if it says "at most". The test writes the facts that no baseline has yet to
-//! `target/tmp/http.txt`, which becomes the next one.
+//! A line of `http.txt` is a fact, such as `Lease always has: [fence, token]`. A later release may add names
+//! to it, or remove names if it says "at most". The test writes today's facts to `target/tmp/http.txt`, for
+//! the baseline of the next release.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fencegate::internal::gateway::{OPENAPI_JSON, PROBLEM_TYPES};
 use serde_json::Value;
 
-use super::BASELINES;
+use super::LAST_RELEASE;
 
 type Facts = BTreeMap<String, BTreeSet<String>>;
 
@@ -29,33 +30,25 @@ fn parameters(operation: &Value, is_required: bool) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the media types, the headers, and the problems in the description: `` `lock-held`: ... ``.
-fn parts_of(response: &Value) -> BTreeSet<String> {
-    let description = response["description"].as_str().unwrap_or_default();
-    let problems = description.split('`').skip(1).step_by(2).map(String::from);
-    problems
-        .chain(names(&response["content"]))
-        .chain(names(&response["headers"]))
-        .collect()
-}
-
 fn add_route(facts: &mut Facts, route: &str, operation: &Value) {
     let mut add = |what: &str, names| facts.insert(format!("{route} {what}"), names);
     add("has the parameters", parameters(operation, false));
     add("requires at most", parameters(operation, true));
     add("accepts", names(&operation["requestBody"]["content"]));
-    add("has the statuses", names(&operation["responses"]));
-    for status in names(&operation["responses"]) {
-        add(
-            &format!("{status} has"),
-            parts_of(&operation["responses"][&status]),
-        );
+    // `problems.txt` has the errors.
+    let mut statuses = names(&operation["responses"]);
+    statuses.retain(|status| status.as_str() < "400");
+    for status in &statuses {
+        let response = &operation["responses"][status];
+        let parts = &names(&response["content"]) | &names(&response["headers"]);
+        add(&format!("{status} has"), parts);
     }
+    add("has the statuses", statuses);
 }
 
 fn add_schema(facts: &mut Facts, name: &str, schema: &Value) {
     // A client may send what it could send, and understands only what it got then.
-    let (required, types) = if name.ends_with("Request") || name == "Operation" {
+    let (required, types) = if name.ends_with("Request") || name.ends_with("Operation") {
         ("requires at most", "may be")
     } else {
         ("always has", "is at most")
@@ -64,14 +57,18 @@ fn add_schema(facts: &mut Facts, name: &str, schema: &Value) {
     facts.insert(format!("{name} has"), &fields | &names(&schema["enum"]));
     facts.insert(format!("{name} {required}"), names(&schema["required"]));
     for field in fields {
-        if let Some(kind) = schema["properties"][&field].get("type") {
+        let property = &schema["properties"][&field];
+        if let Some(values) = property.get("enum") {
+            facts.insert(format!("{name}.{field} has"), names(values));
+        }
+        if let Some(kind) = property.get("type") {
             facts.insert(format!("{name}.{field} {types}"), names(kind));
         }
     }
 }
 
 fn current_facts() -> Facts {
-    let api: Value = serde_json::from_str(include_str!("../../../docs/openapi.json")).unwrap();
+    let api: Value = serde_json::from_str(&OPENAPI_JSON).unwrap();
     let mut facts = Facts::new();
     for (path, methods) in api["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
@@ -81,9 +78,6 @@ fn current_facts() -> Facts {
     for (name, schema) in api["components"]["schemas"].as_object().unwrap() {
         add_schema(&mut facts, name, schema);
     }
-    // Up to 0.1.14, this enum was a schema with a name.
-    let kind = &api["components"]["schemas"]["RowOperation"]["properties"]["op"];
-    facts.insert("RowOperationKind has".into(), names(&kind["enum"]));
     facts
 }
 
@@ -101,18 +95,27 @@ fn still_holds(line: &str, facts: &Facts) -> bool {
 #[test]
 fn routes_and_fields_are_still_there() {
     let facts = current_facts();
-    let released = BASELINES.map(|baseline| baseline.read("http.txt")).concat();
+    let released = LAST_RELEASE.read("http.txt");
     let broken: Vec<_> = released
         .lines()
         .filter(|line| !still_holds(line, &facts))
         .collect();
     assert!(broken.is_empty(), "no longer true:\n{}", broken.join("\n"));
 
-    let unreleased: String = facts
+    let next_baseline: String = facts
         .into_iter()
         .filter(|(subject, names)| !names.is_empty() || subject.ends_with("at most"))
         .map(|(subject, names)| format!("{subject}: [{}]\n", Vec::from_iter(names).join(", ")))
-        .filter(|line| !released.lines().any(|old| old == line.trim_end()))
         .collect();
-    std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/http.txt"), unreleased).unwrap();
+    std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/http.txt"), next_baseline).unwrap();
+}
+
+#[test]
+fn problem_types_keep_their_names_and_statuses() {
+    let current = PROBLEM_TYPES.iter();
+    let current =
+        Vec::from_iter(current.map(|problem| format!("{} {}", problem.status.as_str(), problem.name)));
+    for problem in LAST_RELEASE.read("problems.txt").lines() {
+        assert!(current.contains(&problem.to_owned()), "{problem} is gone");
+    }
 }

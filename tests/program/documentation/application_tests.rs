@@ -1,6 +1,6 @@
 //! The recipe for `#[sqlx::test]` in docs/application-tests.md. The clients' suites run the other recipes.
 
-use std::{env, process::Command, sync::LazyLock};
+use std::sync::LazyLock;
 
 use fencegate::{Error, Lease, Locks};
 use sqlx::{
@@ -9,10 +9,7 @@ use sqlx::{
 };
 use tokio::{sync::Barrier, time::timeout};
 
-use crate::support::{Postgres, eventually::CONDITION_TIMEOUT};
-
-/// Set in the process that runs the recipe.
-const IS_CHILD: &str = "FENCEGATE_TEST_SQLX_RECIPE";
+use crate::{database_url::with_database_url, support::eventually::CONDITION_TIMEOUT};
 
 async fn create_tables(pool: &PgPool) -> sqlx::Result<()> {
     pool.execute("create table invoice as select false as paid")
@@ -99,26 +96,4 @@ async fn write_beside_other_tests(options: PgPoolOptions, server: PgConnectOptio
     drop(kept);
     // A release in the background could keep sqlx from dropping the database.
     lease.release().await.unwrap();
-}
-
-/// sqlx reads `DATABASE_URL`, so a test starts a server, and then runs itself with that variable.
-fn with_database_url(test: &str, run: fn()) {
-    if env::var_os(IS_CHILD).is_some() {
-        return run();
-    }
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let server = Postgres::start().await;
-        let output = Command::new(env::current_exe().unwrap())
-            .args([test, "--nocapture"])
-            .env(IS_CHILD, "1")
-            .env("DATABASE_URL", server.url())
-            .output()
-            .unwrap();
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"),
-            "{output:?}"
-        );
-        // sqlx only warns if it cannot drop the test's database.
-        assert_eq!(String::from_utf8_lossy(&output.stderr), "");
-    });
 }
