@@ -20,7 +20,7 @@ use fencegate::{
 };
 use serde_json::json;
 use sqlx::{
-    Postgres, Row, Transaction,
+    PgConnection, Postgres, Row, Transaction,
     postgres::{PgArguments, PgDatabaseError, PgRow, types::Oid},
     query::Query,
 };
@@ -166,7 +166,8 @@ impl ProtectCommand {
             note(&format!("until now, {table} was protected by {old}"));
         }
         let mut protected = json!({
-            "table": table, "fence": fence, "column": written_column, "mode": mode, "operations": self.operations,
+            "table": table, "fence": fence, "column": self.fence_column, "mode": mode,
+            "operations": self.operations,
         });
         if !prefix.is_empty() {
             protected["fence_prefix"] = prefix.into();
