@@ -53,7 +53,7 @@ async fn leases_and_records_wait_for_the_migration() {
         assert_eq!(session.run(written).await, Ok(0));
 
         backend.store.migrate().await.unwrap();
-        backend.locks.acquire("new", TTL).await.unwrap();
+        let _lease = backend.locks.acquire("new", TTL).await.unwrap();
         backend.put("held", &token, "k", "x").await.unwrap();
     }
 }
@@ -68,7 +68,7 @@ async fn locks_can_be_opened_before_the_schema_exists() {
     migrate(PgPool::connect(&server.url()).await.unwrap())
         .await
         .unwrap();
-    locks.acquire("f", TTL).await.unwrap();
+    let _lease = locks.acquire("f", TTL).await.unwrap();
 }
 
 /// Tries each way to write a row with a token on the application's pool.
@@ -147,7 +147,7 @@ async fn missing_right_is_named_and_does_not_waive_the_check() {
     migrate(PgPool::connect(&server.url()).await.unwrap())
         .await
         .unwrap();
-    locks.acquire("f", TTL).await.unwrap();
+    let _lease = locks.acquire("f", TTL).await.unwrap();
 }
 
 #[tokio::test]
@@ -162,5 +162,5 @@ async fn login_whose_rights_come_from_an_assumed_role_is_checked() {
     migrate(PgPool::connect(&server.url()).await.unwrap())
         .await
         .unwrap();
-    locks.acquire("f", TTL).await.unwrap();
+    let _lease = locks.acquire("f", TTL).await.unwrap();
 }

@@ -173,7 +173,7 @@ impl RunningJob {
             Ending::LostLease => {
                 // After a loss, `run` sends all SIGTERMs at once, and forwards no signal to a cleanup.
                 std::fs::write(self.terminal.file("handled"), "").unwrap();
-                let fence = self.terminal.variable("JOB").parse().unwrap();
+                let fence: fencegate::FenceName = self.terminal.variable("JOB").parse().unwrap();
                 backend.locks.force_release(&fence, None).await.unwrap();
             }
             Ending::KilledCommand => send(Signal::KILL, [command]),
