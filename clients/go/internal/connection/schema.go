@@ -22,7 +22,7 @@ func (p *Pool) checkSchema(ctx context.Context, timeout time.Duration) error {
 		return err
 	}
 	if revision, _ := strconv.Atoi(row[0]); revision < minSchemaRevision {
-		return oldSchema(fmt.Errorf("its revision is %d, and this client needs %d", revision, minSchemaRevision))
+		return oldSchema(fmt.Errorf("it has revision %d, but needs %d", revision, minSchemaRevision))
 	}
 	p.isSchemaChecked.Store(true)
 	return nil
