@@ -1,4 +1,9 @@
-/** Finds the connections of Sequelize, which has a pool of its own, and guards each. */
+/**
+ * Finds the connections of Sequelize, which has a pool of its own, and guards each.
+ *
+ * If `replication` reads from a logical replica or another database, those connections are read-only under a
+ * lock. All other read connections are guarded.
+ */
 import type { Sequelize } from '../drivers.ts'
 import { noteLogin } from '../lease/logins.ts'
 import { guardConnection, markGuarded, noteFailedConnect, refuseNative, type PgClient } from './pg-client.ts'
