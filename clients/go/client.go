@@ -112,6 +112,9 @@ func (c *Client) Adopt(ctx context.Context, name, token string, work Work) error
 //
 // A statement without a lease fails with [ErrNoLease], unless its context is from [Unguarded]. So a call
 // that forgets the context, such as db.Exec, cannot write after the lock is lost.
+//
+// If a statement in autocommit returns more than 4 MiB, the guard commits after the last row, or when you
+// close the rows. With a smaller result, it commits before you get the first row.
 func (c *Client) Guard(connector driver.Connector) driver.Connector {
 	return guard.NewConnector(connector, guard.Policy{Database: c.service})
 }

@@ -1,4 +1,9 @@
 // Package fencepgx guards a pool of pgx 5: its statements run under the leases of their context.
+//
+// If you use "lock table" at repeatable read or serializable, send it before you call tx.Conn,
+// tx.LargeObjects or tx.Begin. Otherwise Postgres takes the snapshot before the table is locked.
+//
+// After "discard all" on a guarded pool, one statement can fail with 26000, even if it has no arguments.
 package fencepgx
 
 import (
