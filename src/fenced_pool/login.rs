@@ -1,4 +1,7 @@
 //! Opens the sessions of a fenced pool: logs in, proves that the session is direct, and enters the fences.
+//!
+//! Each new connection takes two logins. If the second one takes more than half a second, for example at a
+//! connection limit, Postgres logs an idle-session timeout, which is harmless.
 
 use std::time::Duration;
 
