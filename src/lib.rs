@@ -193,10 +193,6 @@ struct ScheduledJobsPage;
 struct LeaderElectionPage;
 
 #[cfg(all(doctest, feature = "postgres-base"))]
-#[doc = include_str!("../docs/semaphore.md")]
-struct SemaphorePage;
-
-#[cfg(all(doctest, feature = "postgres-base"))]
 #[doc = include_str!("../docs/external-locks.md")]
 struct ExternalLocksPage;
 

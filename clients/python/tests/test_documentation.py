@@ -98,7 +98,7 @@ def test_session_that_is_older_than_the_lock_sees_the_last_holders_update(sql: S
 def test_semaphore(sql):
     sql("update invoice set paid = false")
     locks = fencegate.Client(test_django.connection)
-    names = run(blocks("docs/semaphore.md")["Python"], Invoice=test_django.Invoice, locks=locks)
+    names = run(blocks("docs/leader-election.md")["Semaphores"], Invoice=test_django.Invoice, locks=locks)
     assert names["lease"].name == "export.slot-1"
     assert sql("select paid from invoice where id = 7")
 

@@ -15,5 +15,5 @@ async fn scheduled_jobs_have_the_output_on_the_page() {
 
 #[tokio::test]
 async fn semaphore_has_the_output_on_the_page() {
-    run_with_gateway(include_str!("../../../docs/semaphore.md")).await;
+    run_with_gateway(include_str!("../../../docs/leader-election.md")).await;
 }

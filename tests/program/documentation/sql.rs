@@ -60,7 +60,7 @@ async fn every_statement_of_the_how_to_pages_succeeds() {
     for page in [
         include_str!("../../../docs/scheduled-jobs.md"),
         include_str!("../../../docs/incidents.md"),
-        include_str!("../../../docs/semaphore.md"),
+        include_str!("../../../docs/leader-election.md"),
         include_str!("../../../docs/protected-tables.md"),
         include_str!("../../../docs/migrations.md"),
     ] {
