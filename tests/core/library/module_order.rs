@@ -15,10 +15,11 @@ fn root() -> &'static Path {
 /// The modules in the order of the table: each one may import those before it.
 fn modules() -> Vec<String> {
     let page = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
-    let (_, table) = page
+    let (_, rest) = page
         .split_once("\n## Modules\n")
         .expect("a chapter about modules");
-    let rows = table.lines().filter(|line| line.starts_with("| `"));
+    let chapter = rest.lines().take_while(|line| !line.starts_with("## "));
+    let rows = chapter.filter(|line| line.starts_with("| `"));
     let name = Regex::new("`([a-z_]+)/?`").unwrap();
     rows.flat_map(|row| {
         let cell = row.split('|').nth(1).unwrap().to_owned();
