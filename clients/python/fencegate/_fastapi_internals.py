@@ -5,6 +5,10 @@ scope. `Exits` takes them from there, and _fastapi_ending.py decides when they e
 
 If a version of FastAPI lacks what this needs, the order stays FastAPI's own, and `require_token` warns of a
 route that depends on it. `tests/run/versions fastapi` tests the oldest supported version.
+
+With such a version, the dependencies of every route end after the response, and one that starts before
+`require_token` can commit without the token. Declare the dependency that commits after `require_token`, with
+`scope="function"`.
 """
 
 from __future__ import annotations
