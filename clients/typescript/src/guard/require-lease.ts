@@ -1,6 +1,10 @@
 /**
  * The option `requireLease`. Before a transaction commits that the guard has not entered, Postgres checks
  * whether it has written, and whether it has entered a fence.
+ *
+ * Without a lease and outside a transaction, a cursor or a stream runs in read-only mode. That mode allows
+ * writes to temporary tables and, before Postgres 16, to large objects. If a cursor or `copy ... to` makes
+ * such a write, the client rolls it back and logs the warning, but cannot throw the error.
  */
 import { NoLease, sqlstate } from '../lease/errors.ts'
 import type { Call } from './wire.ts'
