@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 86;
+    revision constant int := 87;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -269,6 +269,7 @@ as $$
         ('last_success', 'fence'),
         ('lateness', 'fence,presented,current,at'),
         ('latest_run', null),
+        ('latest_table_refusal', ''),
         ('lease_end', 't'),
         ('lease_ttl', 'fence'),
         ('leave_queues', 'queues,nonce'),
@@ -323,6 +324,7 @@ as $$
         ('record_late_release', 'fence,hash,outcome,exit_code,job'),
         ('record_lease', 'ended,outcome,exit_code,job,successor'),
         ('record_rejections', 'source,client,fence,reason,presented,current,age_ms,count,relation,key'),
+        ('record_table_refusal', 'relation,code'),
         ('refusal', 'fence,hash'),
         ('refuse', 'reason,fence,tokens,current,relation'),
         ('refuse_fence_column', 'relation,name,is_report'),
@@ -380,6 +382,7 @@ as $$
         ('stored_answer', 'key'),
         ('stored_fence', 'fence,fence_column'),
         ('suspend_waiter', 'fence,nonce'),
+        ('table_name_hash', 'relation'),
         ('tables_in_schema', 'schema'),
         ('tables_under', 'view'),
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
@@ -1269,6 +1272,22 @@ $file$)
 -- forced release that leaves the holder alone keeps the generation here before it changes it.
 alter table fencegate.current_token add column if not exists external_secret uuid;
 $file$)
+,(20270105000200, 'create table refusal',
+  'dfe88be88316702561b4994be1717f6bc296651aadf134cbe47690200b03866e6956e0941623d629f9e9e2dbf7f14544', $file$
+-- fencegate.record_table_refusal writes to it.
+create sequence if not exists fencegate.table_refusal;
+
+comment on sequence fencegate.table_refusal is 'The latest write that a protected table has refused.';
+
+-- As a part of a table, it is dropped with that table. Both must have the same owner.
+do $$
+begin
+    execute (select format('alter sequence fencegate.table_refusal owner to %s', c.relowner::regrole)
+               from pg_class c where c.oid = 'fencegate.migration'::regclass);
+end;
+$$;
+alter sequence fencegate.table_refusal owned by fencegate.migration.version;
+$file$)
 ,(20270105000500, 'drop renamed functions',
   '5000823f724a56b4dc4f73cb3f2ee963293e8f7fec1450b995ac75c04e9a3dd8f7c2a894564057c72cc20d6ff799fbc7', $file$
 -- Earlier migrations have renamed these functions instead of dropping them. The last release calls none.
@@ -1321,7 +1340,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 86$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 87$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -2434,6 +2453,45 @@ create or replace function fencegate.lateness(fence text, presented bigint, curr
             and (presented < current or presented = current and t.holder is null)));
 $file$;
 
+-- sql/history/latest_table_refusal.sql
+execute $file$
+-- Returns the latest write that a protected table has refused, or no row: see fencegate.record_table_refusal.
+-- `protected_table` is null if the table has since been renamed or dropped. `fence` is the one that guards
+-- the whole table now, and null if a column names the fence, and in optional mode.
+create or replace function fencegate.latest_table_refusal()
+    returns table (at timestamptz, protected_table text, fence text, reason text)
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+    set plan_cache_mode = force_generic_plan
+as $$
+declare
+    recorded bigint;
+    tables regclass[];
+begin
+    select s.last_value into recorded from fencegate.table_refusal s where s.is_called;
+    if not found then
+        return;
+    end if;
+    at := to_timestamp(recorded / 1000000000);
+    reason := case recorded / 100000000 % 10 when 1 then 'stale' when 2 then 'not-renewed'
+                                             when 3 then 'missing' when 6 then 'truncate' end;
+    tables := array(
+        select c.oid from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         where c.relkind in ('r', 'p', 'f')
+           and fencegate.table_name_hash(n.nspname || '.' || c.relname) = recorded % 100000000);
+    -- Two names may have the same hash.
+    if cardinality(tables) = 1 then
+        protected_table := tables[1];
+        select p.fence into fence
+          from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         cross join lateral (select * from fencegate.protections() p
+                              where (p.schema_name, p.table_name) = (n.nspname, c.relname) offset 0) p
+         where c.oid = coalesce(pg_partition_root(tables[1]), tables[1]) and p.fence_column is null;
+    end if;
+    return next;
+end;
+$$;
+$file$;
+
 -- sql/history/printable.sql
 execute $file$
 -- Shortens a user's text, and replaces control characters, which could add lines to a report. In some
@@ -2577,7 +2635,7 @@ $file$;
 
 -- sql/history/record_force_release.sql
 execute $file$
--- Adds to a lease in the history who has released it by force, and why.
+-- Adds to a lease in the history who has ended it or its reservation by force, and why.
 create or replace function fencegate.record_force_release(fence text, number bigint, forced_by text, reason text)
     returns void
     language plpgsql volatile
@@ -2704,6 +2762,28 @@ begin atomic
 end;
 $file$;
 
+-- sql/history/record_table_refusal.sql
+execute $file$
+-- Records that a protected table refuses a write with this SQLSTATE. The refusal rolls back all rows of its
+-- transaction, but not a `setval`. So the record is one number, whose decimal digits are:
+--
+--   1798761600           1                             04711815
+--   seconds since 1970   last digit of the SQLSTATE    fencegate.table_name_hash
+--
+-- The writer must get its refusal in any case, so this function ignores errors, and hardly waits for a lock.
+create or replace function fencegate.record_table_refusal(relation text, code text) returns void
+    language plpgsql volatile set lock_timeout = '100ms'
+as $$
+begin
+    perform setval('fencegate.table_refusal',
+                   floor(extract(epoch from clock_timestamp()))::bigint * 1000000000
+                   + right(code, 1)::bigint * 100000000 + fencegate.table_name_hash(relation));
+exception when others then
+    null;
+end;
+$$;
+$file$;
+
 if is_upgrade or to_regclass('fencegate.rejections') is null then
 -- sql/history/rejections.sql
 execute $file$
@@ -2716,6 +2796,15 @@ create or replace view fencegate.rejections as
       from fencegate.rejection r;
 $file$;
 end if;
+
+-- sql/history/table_name_hash.sql
+execute $file$
+-- Returns a hash of up to eight digits for the qualified name of a table, whether or not it is quoted. An OID
+-- would be as short, but after a restore it could belong to another table.
+create or replace function fencegate.table_name_hash(relation text) returns bigint
+    language sql immutable parallel safe
+    return abs(hashtextextended(replace(relation collate "C", '"', ''), 7413) % 100000000);
+$file$;
 
 if is_upgrade or to_regclass('fencegate.troubled_fences') is null then
 -- sql/history/troubled_fences.sql
@@ -6322,6 +6411,18 @@ begin
         end if;
     end if;
 
+    -- A table without a fence of its own may have refused a token of any fence.
+    cells := array(
+        select array[fencegate.format_time(r.at), coalesce(r.protected_table, '(renamed or dropped)'),
+                     r.reason]
+          from fencegate.latest_table_refusal() r
+         where (r.fence = status_report.fence collate "C") is not false);
+    if cardinality(cells) > 0 then
+        return query
+            select fencegate.format_section('LATEST WRITE REFUSED BY A TABLE', '{AT,TABLE,REASON}', cells);
+        return next '';
+    end if;
+
     cells := array(
         select array[fencegate.format_time(r.at), r.fence || coalesce(' (table ' || r.relation || ')', ''),
                      r.presented::text, r.current::text, fencegate.format_duration(r.late::interval(3)),
@@ -6334,7 +6435,7 @@ begin
     titles := '{AT,FENCE,TOKEN,CURRENT,LATE,REASON,SOURCE,CLIENT,COUNT,KEY}';
     return query select fencegate.format_section('REFUSED AND REPORTED WRITES', t.titles, t.cells)
                    from fencegate.drop_empty_column(titles, cells, 10) t;
-    return next '(refusals by protected tables are in the log of Postgres only)';
+    return next '(this list lacks the refusals by protected tables: the log of Postgres has all)';
 end;
 $$;
 $file$;
@@ -7639,6 +7740,9 @@ begin
         cause := 'truncate removes the rows of every fence';
         advice := 'Delete the rows of the fences that you hold.';
     end case;
+    if relation is not null then
+        perform fencegate.record_table_refusal(relation, code);
+    end if;
     raise exception using errcode = code, hint = advice,
         message = coalesce('write to ' || relation || ' refused: ', '') || cause;
 end;
@@ -8183,10 +8287,13 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.record_rejections,
+    fencegate.record_rejections, fencegate.latest_table_refusal,
     fencegate.history_of, fencegate.last_success, fencegate.jobs, fencegate.recent_times
 to public;
 grant select on fencegate.history, fencegate.rejections, fencegate.troubled_fences to public;
+
+-- pg_dump reads every sequence. The role for backups may have got its privileges before this one existed.
+grant select on sequence fencegate.table_refusal to public;
 $file$;
 
 -- sql/install/grants.sql

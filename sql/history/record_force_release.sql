@@ -1,4 +1,4 @@
--- Adds to a lease in the history who has released it by force, and why.
+-- Adds to a lease in the history who has ended it or its reservation by force, and why.
 create or replace function fencegate.record_force_release(fence text, number bigint, forced_by text, reason text)
     returns void
     language plpgsql volatile

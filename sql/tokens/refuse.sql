@@ -83,6 +83,9 @@ begin
         cause := 'truncate removes the rows of every fence';
         advice := 'Delete the rows of the fences that you hold.';
     end case;
+    if relation is not null then
+        perform fencegate.record_table_refusal(relation, code);
+    end if;
     raise exception using errcode = code, hint = advice,
         message = coalesce('write to ' || relation || ' refused: ', '') || cause;
 end;

@@ -8,6 +8,7 @@ mod login_hashes;
 mod lost_protections;
 mod optional_mode;
 mod protected_tables;
+mod recorded_refusals;
 mod report_mode;
 mod rows_of_statements;
 mod token_arrivals;
