@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 87;
+    revision constant int := 88;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1340,7 +1340,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 87$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 88$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -7274,6 +7274,7 @@ begin
     if is_report then
         perform fencegate.check_write(null, relation, true);
     else
+        perform fencegate.record_table_refusal(relation::regclass::text, 'ZF003');
         raise exception 'write to % refused: its column "%", which named the fence of each row, is gone, replaced or has another type', relation::regclass, name
             using errcode = 'ZF003', hint = 'Its owner has to call fencegate.protect again.';
     end if;
