@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 88;
+    revision constant int := 89;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1340,7 +1340,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 88$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 89$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -3980,7 +3980,7 @@ begin
         next.generation := gen_random_uuid();
         if fencegate.replace_token(seen, next) then
             perform fencegate.record_lease(seen, 'forced'), fencegate.wake_next(fence);
-            if seen.holder is not null then
+            if seen.holder is not null or fencegate.reserved_until(seen) > clock_timestamp() then
                 perform fencegate.record_force_release(fence, seen.number, forced_by, reason);
             end if;
             if not fencegate.is_scheduled_run(seen) then

@@ -45,7 +45,7 @@ begin
         next.generation := gen_random_uuid();
         if fencegate.replace_token(seen, next) then
             perform fencegate.record_lease(seen, 'forced'), fencegate.wake_next(fence);
-            if seen.holder is not null then
+            if seen.holder is not null or fencegate.reserved_until(seen) > clock_timestamp() then
                 perform fencegate.record_force_release(fence, seen.number, forced_by, reason);
             end if;
             if not fencegate.is_scheduled_run(seen) then

@@ -207,7 +207,7 @@ impl Fences for SqliteFences {
             schedule::forget_future(&mut transaction, fence).await?;
         }
         self.replace_token(&mut transaction, fence, next).await?;
-        if seen.holder.is_some() {
+        if seen.holder.is_some() || seen.reserved_for.is_some() {
             history::add_force_note(&mut transaction, fence, seen.number, note).await?;
         }
         transaction.commit().await?;
