@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 89;
+    revision constant int := 90;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -172,6 +172,7 @@ as $$
         ('add_token', 'token'),
         ('admits', 'fence,hash'),
         ('ancestors', 'relation'),
+        ('awaited_fences', ''),
         ('backend_start', 'pid'),
         ('begin_on_workers', ''),
         ('begin_run', 'fence,token,scheduled_for,backfill,exactly_once'),
@@ -1340,7 +1341,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 89$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 90$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -7870,6 +7871,28 @@ end;
 $$;
 $file$;
 
+-- sql/waiters/awaited_fences.sql
+execute $file$
+-- Lists the fences and slots for which clients wait in the queue. A standby cannot read the queue.
+create or replace function fencegate.awaited_fences() returns setof text
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    if pg_is_in_recovery() then
+        return;
+    end if;
+    return query
+    with queue as (select distinct w.fence from fencegate.waiter w where w.expires_at > fencegate.clock())
+    select q.fence from queue q where q.fence not like '%/'
+    union all
+    -- See fencegate.slot_queue. The digits sort between the slash and the colon.
+    select t.name from queue q
+      join fencegate.current_token t on t.name > q.fence and t.name < rtrim(q.fence, '/') || ':'
+     where q.fence like '%/';
+end;
+$$;
+$file$;
+
 -- sql/waiters/join_queue.sql
 execute $file$
 -- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
@@ -8476,6 +8499,9 @@ to public;
 
 -- Only `fencegate run` calls this.
 grant execute on function fencegate.suspend_waiter to public;
+
+-- Only the overview of the CLI and the gateway calls this.
+grant execute on function fencegate.awaited_fences to public;
 $file$;
 
 -- sql/install/advance_sequences.sql

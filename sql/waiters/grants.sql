@@ -10,3 +10,6 @@ to public;
 
 -- Only `fencegate run` calls this.
 grant execute on function fencegate.suspend_waiter to public;
+
+-- Only the overview of the CLI and the gateway calls this.
+grant execute on function fencegate.awaited_fences to public;
