@@ -3,7 +3,7 @@
 use super::{Locks, label::default_label};
 use crate::{
     error::Error,
-    fence::{Ending, ForceNote},
+    fence::{Ending, Fence, ForceNote},
     name::{FenceName, NameError},
 };
 
@@ -12,6 +12,15 @@ const MAX_REASON_LENGTH: usize = 200;
 
 /// The services whose locks a forced release can delete, if it is connected to them.
 const LOCK_SERVICES: [&str; 4] = ["etcd", "zookeeper", "redis", "redlock"];
+
+/// The result of a forced release.
+#[derive(Debug)]
+pub struct ForcedRelease {
+    /// Whether the fence had no token, no lock and no reservation, so that nothing was released.
+    pub was_free: bool,
+    /// The other lock service in which the holder's lock may remain.
+    pub other_service: Option<String>,
+}
 
 impl Locks {
     /// Ends the lease of a fence without its token, for example because the holder hangs. This also ends a
@@ -42,13 +51,13 @@ impl Locks {
             by: default_label(),
             reason: reason.map(str::to_owned),
         };
-        if let Some(service) = self.force_release_as(&fence, None, note).await? {
+        if let Some(service) = self.force_release_as(&fence, None, note).await?.other_service {
             tracing::warn!(%fence, service, "lease ended by force, but its lock may remain in another service");
         }
         Ok(())
     }
 
-    /// Like [`Locks::force_release`], for another client. Returns the service in which the holder's lock may remain.
+    /// Like [`Locks::force_release`], for another client. Returns what the release has found.
     ///
     /// # Errors
     /// Also returns [`Error::LeaseLost`] if the fence's token does not have the `expected` number.
@@ -58,52 +67,75 @@ impl Locks {
         fence: &FenceName,
         expected: Option<i64>,
         mut note: ForceNote,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<ForcedRelease, Error> {
         // An unusual reason must not keep an operator from freeing the fence.
-        note.reason = note.reason.filter(|reason| !reason.is_empty()).map(|reason| {
-            let line = reason.replace(char::is_control, " ");
-            line.chars().take(MAX_REASON_LENGTH).collect()
-        });
+        note.reason = note
+            .reason
+            .filter(|reason| !reason.trim().is_empty())
+            .map(|reason| {
+                let line = reason.replace(char::is_control, " ");
+                line.chars().take(MAX_REASON_LENGTH).collect()
+            });
         let fence = fence.clone();
         self.call(move |locks| async move {
-            let other_service = locks.other_service_with_lock(&fence).await?;
-            locks.end_by_force(&fence, expected, &note).await?;
-            Ok(other_service)
+            let found = locks.fences.fence(&fence).await?;
+            let was_reserved = found.as_ref().is_some_and(|found| found.reserved_for.is_some());
+            let other_service = locks.other_service_with_lock(&fence, found).await?;
+            let was_held = locks.end_by_force(&fence, expected, &note).await?;
+            Ok(ForcedRelease {
+                was_free: !was_held && !was_reserved,
+                other_service,
+            })
         })
         .await
     }
 
+    /// Returns whether the fence had a token or a lock.
     async fn end_by_force(
         &self,
         fence: &FenceName,
         expected: Option<i64>,
         note: &ForceNote,
-    ) -> Result<(), Error> {
-        if let Some(service) = &self.service {
+    ) -> Result<bool, Error> {
+        let was_held = if let Some(service) = &self.service {
             let number = self.fences.state(fence).await?.number;
             if expected.is_some_and(|expected| expected != number) {
                 return Err(Error::LeaseLost);
             }
+            let had_lock = match service.status(fence).await {
+                Ok(status) => status.holder.is_some(),
+                // An operator must be able to delete a lock that cannot be read.
+                Err(Error::LockServiceCorrupt { .. }) => true,
+                Err(error) => return Err(error),
+            };
             // Delete the lock first. An acquisition that is under way then fails, because the fence's
             // generation changes afterwards. If the next holder has acquired the fence by then, it keeps the
             // fence.
             service
                 .force_release(fence, &self.fences.database_id().await?)
                 .await?;
-            self.fences.force_release(fence, Some(number), note).await?;
-        } else if !self.fences.force_release(fence, expected, note).await?
-            && let Some(expected) = expected
-            && self.fences.state(fence).await?.number != expected
-        {
-            return Err(Error::LeaseLost);
-        }
+            self.fences.force_release(fence, Some(number), note).await? || had_lock
+        } else {
+            let had_token = self.fences.force_release(fence, expected, note).await?;
+            if !had_token
+                && let Some(expected) = expected
+                && self.fences.state(fence).await?.number != expected
+            {
+                return Err(Error::LeaseLost);
+            }
+            had_token
+        };
         self.queues.released(fence);
-        Ok(())
+        Ok(was_held)
     }
 
     /// Returns the lock service of the fence's last holder, if that is not ours and may still have the lock.
-    async fn other_service_with_lock(&self, fence: &FenceName) -> Result<Option<String>, Error> {
-        let Some(found) = self.fences.fence(fence).await? else {
+    async fn other_service_with_lock(
+        &self,
+        fence: &FenceName,
+        found: Option<Fence>,
+    ) -> Result<Option<String>, Error> {
+        let Some(found) = found else {
             return Ok(None);
         };
         let service = if found.is_held {

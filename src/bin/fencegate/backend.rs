@@ -147,7 +147,8 @@ impl Backend {
                     by: crate::user_and_host(),
                     reason: reason.map(str::to_owned),
                 };
-                self.run_request(locks.force_release_as(fence, None, note)).await
+                let released = locks.force_release_as(fence, None, note);
+                Ok(self.run_request(released).await?.other_service)
             }
         }
     }
@@ -272,7 +273,7 @@ impl Backend {
                 break;
             };
             last = end.name.to_string();
-            locks.describe_fences(&mut page, usize::MAX).await;
+            locks.describe_fences(&mut page).await;
             fences.extend(page.into_iter().map(FenceInfo::from).filter(is_shown));
         }
         fences.truncate(limit);
