@@ -203,6 +203,17 @@ impl EventHistory {
         removed.max().unwrap_or_default()
     }
 
+    /// Returns the newest `limit` events that a subscriber wants, oldest first.
+    pub(super) fn newest(&self, limit: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<Arc<Event>> {
+        let mut events = Vec::new();
+        for buffer in &self.buffers {
+            let wanted = buffer.events.iter().rev().filter(|event| is_wanted(event));
+            events.extend(wanted.take(limit).cloned());
+        }
+        events.sort_by_key(|event| event.number);
+        events.split_off(events.len().saturating_sub(limit))
+    }
+
     /// Returns the next event that a subscriber wants, and advances its position to that event. If there is
     /// none, the position advances to the last event.
     pub(super) fn next(&self, position: &mut u64, is_wanted: impl Fn(&Event) -> bool) -> Option<Arc<Event>> {

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, header},
     response::{IntoResponse, Response, Sse, sse},
 };
-use futures::{StreamExt, stream};
+use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use tokio::{
     sync::watch,
@@ -45,6 +45,10 @@ pub(super) struct EventQuery {
     prefix: String,
     /// Only these kinds, separated by commas: acquired, released, force-released, lost, written, refused.
     kinds: Option<String>,
+    /// For polling: send up to this many of the newest events that the gateway still has, and end the stream.
+    /// `Last-Event-ID` has no effect then.
+    #[param(value_type = Option<u32>, minimum = 1, maximum = 1000)]
+    limit: Option<String>,
 }
 
 /// The events that a client wants and may see.
@@ -64,7 +68,8 @@ struct EventFilter {
 #[utoipa::path(
     get, path = "/v1/events", operation_id = "listen", tag = "monitoring",
     params(EventQuery, parameters::LastEventId),
-    responses((status = 200, description = "An endless stream", body = String, content_type = "text/event-stream"),
+    responses((status = 200, description = "A stream, endless unless it has a `limit`", body = String,
+               content_type = "text/event-stream"),
               responses::Listen),
 )]
 pub(super) async fn listen(
@@ -80,7 +85,12 @@ pub(super) async fn listen(
         id.map_err(|()| ApiError::new(HEADER_MALFORMED, detail))
     });
     let last_id: Option<EventId> = last_id.transpose()?;
+    let limit = query.limit.as_deref().map(|limit| page_limit(Some(limit)));
     let filter = EventFilter::new(client, query)?;
+    if let Some(limit) = limit {
+        let events = newest_events(&gateway.telemetry.events, &filter, limit?);
+        return Ok(event_response(stream::iter(events)));
+    }
     if gateway.closing.is_cancelled() {
         return Err(draining());
     }
@@ -112,6 +122,27 @@ pub(super) async fn listen(
         .chain(stream::unfold(listener, Listener::next).take_until(draining))
         .chain(stream::iter([last]))
         .take_until(Box::pin(authenticated.expired()));
+    Ok(event_response(events))
+}
+
+fn newest_events(events: &EventPublisher, filter: &EventFilter, limit: u32) -> Vec<sse::Event> {
+    let mut id = events.last_id();
+    let newest = events
+        .history()
+        .newest(limit as usize, |event| filter.matches(event));
+    let with_id = |event: &Arc<Event>| {
+        id.number = event.number;
+        render(id, event)
+    };
+    newest.iter().map(with_id).collect()
+}
+
+fn render(id: EventId, event: &Event) -> sse::Event {
+    let rendered = sse::Event::default().id(id.to_string());
+    rendered.event(event.kind.as_str()).data(&*event.json)
+}
+
+fn event_response(events: impl Stream<Item = sse::Event> + Send + 'static) -> Response {
     let mut response = Sse::new(events.map(Ok::<_, Infallible>)).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -120,7 +151,7 @@ pub(super) async fn listen(
         HeaderName::from_static("x-accel-buffering"),
         HeaderValue::from_static("no"),
     );
-    Ok(response)
+    response
 }
 
 impl EventFilter {
@@ -176,8 +207,7 @@ impl Listener {
             return Some(missed_event());
         }
         let event = history.next(&mut self.position.number, |event| self.filter.matches(event))?;
-        let rendered = sse::Event::default().id(self.position.to_string());
-        Some(rendered.event(event.kind.as_str()).data(&*event.json))
+        Some(render(self.position, &event))
     }
 
     /// Waits for the next event that the client wants, or for the next heartbeat.

@@ -318,3 +318,16 @@ async fn written_row_is_published_with_its_table_and_key() {
         json!({"table": "invoice", "key": "100", "change": "insert", "version": written["version"]});
     assert_json(&data, &expected);
 }
+
+#[tokio::test]
+async fn stream_with_a_limit_has_the_newest_events_and_ends() {
+    let client = sqlite_client().await;
+    let token = client.acquire("a").await;
+    client.put("a", "k", &token, "v").await.expect(201);
+    client.release("a", &token).await.expect(204);
+    client.acquire("b").await;
+    let mut listener = Listener::new(&client, "?fence=a&limit=2").await;
+    listener.event().await.assert("written", "a", &token);
+    listener.event().await.assert("released", "a", &token);
+    assert_eq!(listener.next().await, None);
+}
