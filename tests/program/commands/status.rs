@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::{
-    support::{Backend, eventually, eventually::CONDITION_TIMEOUT, ports::Port},
+    support::{Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, ports::Port},
     terminal::{Terminal, json},
 };
 
@@ -129,11 +129,58 @@ async fn gateway_and_database_show_the_same_lost_protections() {
             "\npublic.invoice billing NOT PROTECTED\n",
             "\npublic.entry_1 ledger NOT PROTECTED\n",
             "\nHELD FENCES\nnone\n",
-            "in the log of Postgres only",
+            "the log of Postgres has all",
         ] {
             assert!(text.contains(part), "no {part}: {text}");
         }
     }
+}
+
+#[tokio::test]
+async fn refusal_of_a_table_and_its_mode_are_shown_by_gateway_database_and_report() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    session
+        .must("create table invoice (); select fencegate.protect('invoice', 'billing')")
+        .await;
+    assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
+    let terminal = Terminal::with_gateway_on(&backend.url, &[]).await;
+    let has_tables = async || terminal.run("fencegate status").contains("PROTECTED TABLES");
+    eventually(CONDITION_TIMEOUT, has_tables).await;
+    let direct = format!("fencegate status --store '{}' FENCE", backend.url);
+    let report = format!(
+        "psql '{}' -XAtc \"select fencegate.status_report('FENCE')\"",
+        backend.url
+    );
+    for command in ["fencegate status FENCE", &direct, &report] {
+        let status = |fence| terminal.run(&format!("{} | tr -s ' '", command.replace("FENCE", fence)));
+        let text = status("billing");
+        for part in [
+            "\npublic.invoice billing enforce\n",
+            "\nLATEST WRITE REFUSED BY A TABLE\nAT TABLE REASON\n",
+            "Z public.invoice missing\n",
+        ] {
+            assert!(text.contains(part), "no {part}: {text}");
+        }
+        assert!(!status("other").contains("REFUSED BY A TABLE"));
+    }
+}
+
+#[tokio::test]
+async fn holder_of_only_a_lock_in_etcd_is_shown_without_a_token() {
+    let etcd = Etcd::start().await;
+    let mut terminal = Terminal::with_sqlite();
+    terminal.set("FENCEGATE_LOCKS", &etcd_url(&etcd));
+    terminal.acquire("billing");
+    // This revokes the token, and leaves the lock.
+    terminal.run("env -u FENCEGATE_LOCKS fencegate lease release billing --force");
+    let text = terminal.run("fencegate status billing | tr -s ' '");
+    assert!(
+        text.contains("\nbilling none worker 7, which has a lock but no token\n"),
+        "{text}"
+    );
+    let status = json(&terminal.run("fencegate status billing --json"));
+    assert_eq!(status["fences"][0]["holder_lacks_token"], true);
 }
 
 #[test]

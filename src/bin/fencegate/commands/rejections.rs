@@ -11,7 +11,8 @@ use crate::{
 };
 
 /// A protected table raises an error, which undoes all that the transaction has stored.
-pub const PROTECTED_TABLES_NOTE: &str = "refusals by protected tables are in the log of Postgres only";
+pub const PROTECTED_TABLES_NOTE: &str =
+    "this list lacks the refusals by protected tables: the log of Postgres has all";
 
 #[derive(Args)]
 pub struct RejectionsCommand {

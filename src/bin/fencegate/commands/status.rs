@@ -9,7 +9,7 @@ use fencegate::{
     internal::{
         connect::UrlSource,
         fence::{LostProtection, ProtectedTable},
-        overview::{JobInfo, Overview},
+        overview::{JobInfo, Overview, TableRefusalInfo},
     },
 };
 use serde_json::json;
@@ -36,8 +36,7 @@ const MAX_REJECTIONS: u32 = 10;
 const NO_JOB_LIST: &str = "not shown: that needs Postgres";
 const NO_TOKEN_NOTE: &str =
     "tables in optional mode may accept their stale writes: see docs/unchanged-job.md";
-const GATEWAY_TABLES_NOTE: &str =
-    "a gateway lists only the tables that had lost their protection at its last check";
+const GATEWAY_TABLES_NOTE: &str = "as of the gateway's last check, which it makes once a minute";
 
 /// Moves the cursor to the first line of the terminal, and clears all from there.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -128,9 +127,9 @@ impl StatusReport {
     }
 
     async fn render(&self, backend: &Backend) -> anyhow::Result<String> {
-        let mut overview = match &self.fence {
+        let (mut overview, holder_lacks_token) = match &self.fence {
             Some(fence) => read_one(backend, fence).await?,
-            None => self.read_all(backend).await?,
+            None => (self.read_all(backend).await?, false),
         };
         let has_more = overview.fences.len() > self.limit as usize;
         overview.fences.truncate(self.limit as usize);
@@ -138,16 +137,23 @@ impl StatusReport {
             Err(error) if is_not_permitted(&error) || is_forbidden(&error) => None,
             rejections => Some(rejections?),
         };
-        let tables = match backend.protected_tables().await {
-            Err(error) if is_not_permitted(&error) => None,
-            tables => Some(with_lost_protections(tables?, &overview.lost_protections)),
-        };
         let is_gateway = matches!(backend, Backend::Gateway(_));
+        let tables = match backend.protected_tables().await {
+            Ok(_) if is_gateway => Some(overview.protected_tables.clone()),
+            Err(error) if is_not_permitted(&error) => None,
+            tables => Some(tables?),
+        };
+        let tables = tables.map(|tables| with_lost_protections(tables, &overview.lost_protections));
+        let listed_tables = tables.as_ref().map_or(0, Vec::len) as u64;
+        overview.protected_table_count = overview.protected_table_count.max(listed_tables);
         let database = overview.servers.first();
         let is_postgres = backend.can_protect_tables() || database.is_some_and(|it| it.name == "postgres");
         let mut json = json!(overview);
         json["protected_tables"] = json!(tables);
         json["rejections"] = json!(rejections);
+        if holder_lacks_token {
+            json["fences"][0]["holder_lacks_token"] = json!(true);
+        }
         self.output.render(&json, || {
             let section = |heading: &str, text: Option<String>| match text.as_deref() {
                 None => format!("\n\n{heading}\nnot shown: only operators may see them"),
@@ -155,6 +161,16 @@ impl StatusReport {
                 Some(text) => format!("\n\n{heading}\n{text}"),
             };
             let mut text = backend.describe();
+            if let Some(client) = overview
+                .client
+                .as_ref()
+                .filter(|client| client.readable.is_empty())
+            {
+                text += &format!(
+                    "\n(the key of {} may read no fence, so the lists are empty)",
+                    client.name
+                );
+            }
             for outage in overview.servers.iter().filter_map(format_outage) {
                 text += &section("DOWN", Some(outage));
             }
@@ -167,7 +183,13 @@ impl StatusReport {
                 let jobs = format!("{}\n({NO_TOKEN_NOTE})", overview.jobs_without_token.join("\n"));
                 text += &section("JOBS WHOSE TOKEN HAS NEVER ARRIVED", Some(jobs));
             }
-            text += &section("HELD FENCES", Some(format_fences(&overview.fences)));
+            let fences = match overview.fences.first() {
+                Some(fence) if holder_lacks_token && !fence.held_for_other_database => {
+                    format_lock_without_token(fence)
+                }
+                _ => format_fences(&overview.fences),
+            };
+            text += &section("HELD FENCES", Some(fences));
             if has_more {
                 text += &format!("\n(the first {}: `fencegate lease list` has all)", self.limit);
             }
@@ -176,6 +198,15 @@ impl StatusReport {
                 if is_gateway {
                     text += &format!("\n({GATEWAY_TABLES_NOTE})");
                 }
+                if listed_tables < overview.protected_table_count {
+                    text += &format!("\n({listed_tables} of {})", overview.protected_table_count);
+                }
+            }
+            if let Some(refusal) = &overview.table_refusal {
+                text += &section(
+                    "LATEST WRITE REFUSED BY A TABLE",
+                    Some(format_table_refusal(refusal)),
+                );
             }
             let rejections = rejections.as_deref().map(format_rejections);
             text += &section("REFUSED AND REPORTED WRITES", rejections);
@@ -187,28 +218,37 @@ impl StatusReport {
     }
 }
 
-/// Returns the overview of one fence, which it lists even if it is free.
-async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<Overview> {
+/// Returns the overview of one fence, which it lists even if it is free. Also returns whether the fence's
+/// holder has only a lock, and no token.
+async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<(Overview, bool)> {
     let name = fence.as_str();
     let mut overview = backend.overview(name, PAGE_SIZE).await?;
     overview.troubles.retain(|trouble| trouble.fence == name);
+    overview.refusals.retain(|refusal| refusal.fence == name);
+    // A table without a fence of its own may have refused a token of any fence.
+    overview
+        .table_refusal
+        .take_if(|refusal| refusal.fence.as_ref().is_some_and(|fence| fence != name));
     overview.jobs_without_token.retain(|job| job == name);
     if let Some(jobs) = &mut overview.jobs {
         jobs.retain(|job| job.fence == name);
         overview.job_count = jobs.len() as u64;
         overview.jobs_by_state = jobs.iter().map(|job| (job.state.clone(), 1)).collect();
     }
-    let found = match overview.fences.iter().find(|found| found.fence == name) {
-        Some(found) => Some(found.clone()),
-        None => backend.fence(fence).await?.map(|status| status.info),
+    let (found, holder_lacks_token) = match overview.fences.iter().find(|found| found.fence == name) {
+        Some(found) if found.held => (Some(found.clone()), false),
+        _ => match backend.fence(fence).await? {
+            Some(status) => (Some(status.info), status.holder_lacks_token),
+            None => (None, false),
+        },
     };
     // While its lock service is down, a gateway also describes a fence that was never acquired.
     let found = found.filter(|found| found.held || found.granted_at.is_some());
     set_fences(&mut overview, Vec::from_iter(found));
-    Ok(overview)
+    Ok((overview, holder_lacks_token))
 }
 
-/// Adds the unprotected tables that the list lacks: all of them for a gateway, and else detached partitions.
+/// Adds the unprotected tables that the list lacks: detached partitions, and those beyond a gateway's limit.
 fn with_lost_protections(mut tables: Vec<ProtectedTable>, lost: &[LostProtection]) -> Vec<ProtectedTable> {
     for lost in lost {
         if !tables.iter().any(|listed| listed.table == lost.table) {
@@ -324,6 +364,28 @@ pub fn format_fences(fences: &[FenceInfo]) -> String {
         &["SCHEDULED FOR"],
         fences.iter().map(row),
     )
+}
+
+/// The fence's number and times are those of an earlier lease, so this leaves them out.
+fn format_lock_without_token(fence: &FenceInfo) -> String {
+    let label = if fence.label.is_empty() {
+        "(no label)"
+    } else {
+        &fence.label
+    };
+    let holder = format!("{label}, which has a lock but no token");
+    let row = [fence.fence.clone(), "none".into(), holder];
+    table(["FENCE", "TOKEN", "HELD BY"], [row])
+}
+
+fn format_table_refusal(refusal: &TableRefusalInfo) -> String {
+    let name = refusal.table.as_deref().unwrap_or("(renamed or dropped)");
+    let row = [
+        format_time(refusal.at.as_deref()),
+        name.into(),
+        refusal.reason.clone(),
+    ];
+    table(["AT", "TABLE", "REASON"], [row])
 }
 
 fn format_tables(tables: &[ProtectedTable]) -> String {
