@@ -1,4 +1,4 @@
-// Creates and updates the elements of the page.
+// Creates the elements of the page.
 
 /** Creates an element. Texts become text nodes, so no name or label can add markup. */
 function make(tag, attributes, ...children) {
@@ -6,17 +6,6 @@ function make(tag, attributes, ...children) {
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
   element.append(...children.flat(Infinity).filter(Boolean));
   return element;
-}
-
-/** Makes `old` equal to `fresh`. What is equal already stays, with its focus and its selection. */
-function update(old, fresh) {
-  if (old.isEqualNode(fresh)) return;
-  if (old.nodeName !== fresh.nodeName || !fresh.attributes) { old.replaceWith(fresh); return; }
-  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
-  for (const { name, value } of fresh.attributes) old.setAttribute(name, value);
-  const children = [...fresh.childNodes];
-  children.forEach((child, index) => old.childNodes[index] ? update(old.childNodes[index], child) : old.append(child));
-  while (old.childNodes.length > children.length) old.lastChild.remove();
 }
 
 const fenceUrl = (fence) => '#' + encodeURIComponent(fence);
@@ -28,8 +17,13 @@ const bad = (text) => make('span', { class: 'bad' }, text);
 const faint = (...children) => make('span', { class: 'faint' }, children);
 const detail = (...children) => make('div', { class: 'faint small' }, children);
 const badge = (kind, text) => make('span', { class: 'badge ' + kind }, text);
-const section = (title, ...children) => make('section', {}, make('header', {}, title), ...children);
-const heading = (text) => make('h2', {}, text);
+const section = (title, ...children) => sectionWithHeader(title, [], children);
+
+/** A card. It takes the focus from a row or a button that disappears. */
+function sectionWithHeader(title, header, ...children) {
+  return make('section', { 'data-key': title, tabindex: -1, 'aria-label': title },
+    make('header', {}, make('h2', {}, title), header), children);
+}
 
 /** A name that loses its middle if it does not fit, because long names often differ only at their end. */
 function shortName(name) {
@@ -38,11 +32,21 @@ function shortName(name) {
     make('span', {}, characters.join('')), end && make('span', {}, end));
 }
 
+const rowCells = (name, ...cells) => [shortName(name), cells.map((cell) => make('div', {}, cell))];
+
+/** A row of a list that is about no single fence. */
+function listRow(name, state, text, extra) {
+  return make('div', { class: 'row listed', 'data-key': name, tabindex: -1 },
+    rowCells(name, state, text, extra));
+}
+
 /** A row of a list, which leads to the page of its fence. */
 function fenceRow(fence, state, text, extra) {
-  return make('a', { class: 'row listed', href: fenceUrl(fence) },
-    shortName(fence), make('div', {}, state), make('div', {}, text), make('div', {}, extra));
+  return make('a', { class: 'row listed', 'data-key': fence, href: fenceUrl(fence) },
+    rowCells(fence, state, text, extra));
 }
+
+const incidentTime = (at) => faint(since(at) + ' ago, at ', make('time', { datetime: at }, time(at)));
 
 /** A row with a text, a time, and details below. */
 function entry(text, at, details) {

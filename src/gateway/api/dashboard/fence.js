@@ -9,7 +9,8 @@ function loadFence(fence) {
   return awaitAll({
     main: get(path),
     served: get('/v1/served'),
-    troubles: get('/v1/troubles', { prefix: fence, limit: 1 }),
+    events: loadEvents(fence, answers.events),
+    overview: get('/v1/troubles', { prefix: fence, limit: 1 }),
     records: get(path + '/records', { limit: MAX_ROWS }),
     times: get(path + '/times'),
     history: get(path + '/history', { limit: MAX_HOLDERS }),
@@ -17,13 +18,8 @@ function loadFence(fence) {
   });
 }
 
-/** Returns the time until a lease expires, which was `expiresIn` milliseconds in the last answer. */
-function timeLeft(expiresIn) {
-  return duration(1000 * Math.ceil((answeredAt + expiresIn - gatewayClock()) / 1000)) + ' left';
-}
-
 function fenceSection({ body, status, error }) {
-  const title = heading('Lease');
+  const title = 'Lease';
   if (status === 404) return section(title, note('No client ever acquired this lock, or it was deleted as idle.'));
   if (error) return section(title, problem(error));
   const { holder, waiting, held_for_other_database: isForeign, holder_lacks_token: lacksToken } = body;
@@ -31,7 +27,8 @@ function fenceSection({ body, status, error }) {
   const label = holder && (holder.label || (holder.external ? 'a program without fencegate' : 'a client without a label'));
   const state = !body.lock_service_answers ? 'Unknown: the lock service does not answer'
     : holder ? 'Held by ' + label : body.reserved_for_ms ? 'Reserved for ' + duration(body.reserved_for_ms) : 'Free';
-  const expires = typeof holder?.expires_in_ms === 'number' && timeLeft(holder.expires_in_ms) + ', unless it is renewed';
+  const expires = typeof holder?.expires_in_ms === 'number'
+    && duration(holder.expires_in_ms) + ' left, unless it is renewed';
   const fact = (term, value) => value && [make('dt', { class: 'faint' }, term), make('dd', {}, value)];
   return section(title,
     make('div', { class: 'state' }, make('strong', {}, state), make('span', { class: 'number' }, expires)),
@@ -49,31 +46,36 @@ function fenceSection({ body, status, error }) {
 }
 
 function timelineSection({ history: { body, error }, rejections }) {
-  const frame = (...children) => make('section', {},
-    make('header', {}, heading('Timeline'), make('span', { class: 'faint small right' },
-      'Leases that were released within a second are left out, unless they were jobs.')), children);
+  const frame = (...children) => sectionWithHeader('Timeline', make('span', { class: 'faint small right' },
+    'Leases that were released within a second are left out, unless they were jobs.'), children);
   if (error) return frame(problem(error));
   if (!body.history.length) return null;
   const shown = body.history.slice(0, showsAll ? MAX_HOLDERS : FIRST_HOLDERS);
-  return frame(timeline(shown, rejections.body.rejections ?? [], gatewayClock()),
+  return frame(timeline(shown, rejections.body.rejections ?? [], answeredAt),
     shown.length < body.history.length
       && make('p', {}, make('button', { id: 'all' }, 'Show ' + body.history.length + ' holders')));
 }
 
 function recordsSection({ body, error }) {
-  if (error) return section(heading('Records'), problem(error));
+  if (error) return section('Records', problem(error));
   if (!body.records.length) return null;
   const row = (record) => entry(make('b', {}, record.key), record.updated_at, [record.content_type, record.length + ' bytes', 'version ' + record.version]);
-  return section(heading('Records'), body.records.map(row), body.next && note('These are the first ' + MAX_ROWS + '.'));
+  return section('Records', body.records.map(row),
+    body.next && note('These are the first ' + MAX_ROWS + '.'));
 }
 
-function rejectionsSection({ body, error }) {
-  const title = heading('Refused and reported writes');
+function rejectionsSection(fence, { rejections: { body, error }, overview }) {
+  const title = 'Refused and reported writes', byTable = overview.body.table_refusal;
   if (error) return section(title, problem(error));
-  if (!body.rejections.length) return null;
-  const row = (it) => entry(
-    bad(refusalText(it.reason, it.presented, it.current, it.source === 'report')), it.at, refusalDetails(it));
-  return section(title, body.rejections.slice(0, MAX_ROWS).map(row));
+  const rows = body.rejections.slice(0, MAX_ROWS).map((it) => entry(
+    bad(refusalText(it.reason, it.presented, it.current, it.source === 'report')),
+    it.at, refusalDetails(it)));
+  if (byTable?.fence === fence) {
+    rows.unshift(entry([bad(`Refused by ${byTable.table}. `), tableRefusalText(byTable)], byTable.at, []));
+  }
+  return rows.length > 0 && section(title, rows, body.rejections.length > MAX_ROWS && note(
+    `These are the newest ${MAX_ROWS}. This lists more:`,
+    command(`fencegate rejections --fence=${shellWord(fence)} --limit 1000`)));
 }
 
 function fencePage(fence, parts) {
@@ -82,11 +84,12 @@ function fencePage(fence, parts) {
   return [
     make('h2', { class: 'title' }, back, ' ', fence),
     parts.main && [
-      lostProtectionAlerts(parts.troubles.body, fence),
+      lostProtectionAlerts(parts.overview.body, fence), missingTokenSection(parts.overview.body, fence),
       scheduledTimesSection(parts.times), timelineSection(parts),
-      make('div', { class: 'columns' },
+      make('div', { class: 'columns', 'data-key': 'columns' },
         column(fenceSection(parts.main), recordsSection(parts.records)),
-        column(rejectionsSection(parts.rejections), eventsSection(), servedSection(fence, parts.served))),
+        column(rejectionsSection(fence, parts), eventsSection(parts.events),
+          servedSection(fence, parts.served))),
     ],
   ];
 }

@@ -30,7 +30,7 @@ function jobRow(job) {
 function jobsSection({ jobs, job_count: total, jobs_by_state: counts = {} }) {
   if (!jobs) {
     const text = 'The list of jobs needs Postgres, after “fencegate migrate”. A fence’s page shows its runs.';
-    return view.list === 'jobs' && section(heading('Jobs'), note(text));
+    return view.list === 'jobs' && section('Jobs', note(text));
   }
   const amount = (state) => counts[state] && [', ', bad(`${counts[state].toLocaleString('en')} ${state}`)];
   return listSection({

@@ -16,6 +16,7 @@ const STYLE: &str = concat!(include_str!("page.css"), include_str!("overview.css
 const SCRIPT: &str = concat!(
     "'use strict';\n",
     include_str!("elements.js"),
+    include_str!("update.js"),
     include_str!("text.js"),
     include_str!("requests.js"),
     include_str!("sign-in.js"),
@@ -23,6 +24,7 @@ const SCRIPT: &str = concat!(
     include_str!("jobs.js"),
     include_str!("holders.js"),
     include_str!("troubles.js"),
+    include_str!("tables.js"),
     include_str!("served.js"),
     include_str!("overview.js"),
     include_str!("scheduled-times.js"),

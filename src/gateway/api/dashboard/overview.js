@@ -1,22 +1,34 @@
 // The first page: the start of each list, or one list that the user has chosen.
 
-const LISTS = { '': 'Overview', jobs: 'Jobs', held: 'Held', troubles: 'Trouble', free: 'Free' };
+const LISTS = {
+  '': 'Overview', jobs: 'Jobs', held: 'Held', troubles: 'Trouble', tables: 'Tables', free: 'Free',
+};
 const FIRST_ROWS = 8, MORE_ROWS = 50, MAX_LIMIT = 200;
 
-let view = { list: '', search: '', limit: FIRST_ROWS };
+let view = { search: '', ...startOfList(listInUrl()) };
 
-const isListed = (list) => view.list ? view.list === list : list !== 'free' || view.search !== '';
+const searchText = () => view.search.trim();
+const isListed = (list) => view.list ? view.list === list : list !== 'free' || searchText() !== '';
+
+function startOfList(list) {
+  return { list, limit: list ? MORE_ROWS : FIRST_ROWS };
+}
+
+function listInUrl() {
+  const list = new URLSearchParams(location.search).get('list');
+  return Object.hasOwn(LISTS, list) ? list : '';
+}
 
 async function loadOverview() {
-  const { search, limit } = view;
+  const search = searchText(), { limit } = view;
   const parts = await awaitAll({
     main: get('/v1/troubles', { search, limit }),
     // Even a hidden list shows whether there are any fences.
     free: get('/v1/fences', { search, limit, free: true }),
     served: get('/v1/served'),
   });
-  const troubles = isListed('troubles') && !parts.main.error ? parts.main.body.troubles : [];
-  return { ...parts, troubles: await explainTroubles(troubles) };
+  const { refusals = [], troubles = [] } = isListed('troubles') ? parts.main.body : {};
+  return { ...parts, overview: parts.main, histories: await loadHistories([...refusals, ...troubles]) };
 }
 
 /** A card with the rows of a list, unless that is empty or filtered out. */
@@ -25,8 +37,8 @@ function listSection({ list, title, summary, legend, rows, hasMore }) {
   const more = view.limit < MAX_LIMIT
     ? make('button', { class: 'more', 'data-more': list }, 'Show more')
     : note('There are more. Search for a part of a name.');
-  const header = [heading(title), faint(summary), make('span', { class: 'faint small right' }, legend)];
-  return section(header, rows, hasMore && more);
+  const header = [faint(summary), make('span', { class: 'faint small right' }, legend)];
+  return sectionWithHeader(title, header, rows, hasMore && more);
 }
 
 function filterBar() {
@@ -42,40 +54,55 @@ function filterBar() {
 
 function emptySection(hasFences) {
   const frame = (...children) => make('section', { class: 'empty' }, note(children));
-  if (view.search) return frame(`No name in this list contains “${view.search}”.`);
+  if (client?.readable.length === 0) {
+    return frame('This key may read no fence. Sign in with a key that has the right “read”.');
+  }
+  if (searchText()) return frame(`No name in this list contains “${searchText()}”.`);
   if (view.list) return frame('This list is empty.');
   if (hasFences) return frame('No lock is held, and no trouble is recorded for the last 24 hours.');
+  if (!readsAllFences()) return frame('No lock that this key may read was acquired yet.');
   // Never a real fence: the command would count as a successful run of its job.
-  return frame('No lock was acquired yet. This acquires one for a minute:',
-    command(`fencegate run example --gateway ${location.origin} -- sleep 60`));
+  const run = `fencegate run example --gateway ${shellWord(GATEWAY_URL)} -- sleep 60`;
+  if (!client) return frame('No lock was acquired yet. This acquires one for a minute:', command(run));
+  return frame('No lock was acquired yet. With a key that has the right “lease”, this acquires one:',
+    command('FENCEGATE_API_KEY=your-key ' + run));
 }
 
-function overviewPage({ main, free, served, troubles }) {
+function overviewPage({ main, free, served }) {
   if (!main) return filterBar();
   const error = main.error || free.error;
   if (error) return [filterBar(), problem(error)];
   const sections = [
-    jobsSection(main.body), holdersSection(main.body), troublesSection(troubles, main.body),
-    freeSection(free.body),
+    refusalsSection(main.body), jobsSection(main.body), jobsWithoutTokenSection(main.body),
+    holdersSection(main.body), troublesSection(main.body), freeSection(free.body),
   ];
+  const tables = tablesSection(main.body);
+  const isEmpty = !sections.some(Boolean) && !(tables && (view.list || searchText()));
   return [
     lostProtectionAlerts(main.body),
-    filterBar(), sections.some(Boolean) ? sections : emptySection(free.body.fences.length > 0),
-    !view.list && !view.search && servedSection('', served),
+    filterBar(), isEmpty ? emptySection(free.body.fences.length > 0) : sections, tables,
+    !view.list && !searchText() && servedSection('', served),
   ];
 }
 
 function changeView(change) {
   view = { ...view, ...change };
+  // So that a reload keeps the list.
+  if ('list' in change) history.replaceState(null, '', view.list ? '?list=' + view.list : location.pathname);
   refresh();
 }
 
 addEventListener('input', ({ target }) => {
   if (target.id === 'search') changeView({ search: target.value });
 });
-addEventListener('click', ({ target: { dataset: { list, more } } }) => {
-  if (more) changeView({ list: more, limit: Math.min(Math.max(2 * view.limit, MORE_ROWS), MAX_LIMIT) });
+addEventListener('click', ({ target }) => {
+  const { list, more } = target.dataset;
+  if (more) {
+    // The button may disappear. From the last row, the tab key leads to the new ones.
+    target.previousElementSibling.focus({ preventScroll: true });
+    changeView({ list: more, limit: Math.min(Math.max(2 * view.limit, MORE_ROWS), MAX_LIMIT) });
+  }
   if (list === undefined) return;
-  changeView({ list, limit: list ? MORE_ROWS : FIRST_ROWS });
+  changeView(startOfList(list));
   openPage();
 });

@@ -1,7 +1,9 @@
 // Loads and shows the first page, or the page of a fence.
 
 /** The last answers of the gateway, by the part of the page that shows them. */
-let answers = {}, answeredAt = 0;
+let answers = {};
+/** When they arrived, by the gateway's clock and by the browser's steady one. */
+let answeredAt = 0, receivedAt = 0;
 /** Why those answers could not be renewed. */
 let loadError = '';
 
@@ -12,6 +14,8 @@ let loadError = '';
 let selectedFence = fenceInUrl();
 
 const isLoading = () => !signIn && !answers.main && !loadError;
+const isOutdated = () =>
+  !signIn && (loadError || answers.main && performance.now() - receivedAt > MAX_ANSWER_AGE);
 
 function fenceInUrl() {
   try { return decodeURIComponent(location.hash.slice(1)); } catch { return ''; }
@@ -28,6 +32,9 @@ async function loadPage() {
     if (!loadError) {
       answers = parts;
       answeredAt = gatewayClock();
+      receivedAt = performance.now();
+      client = parts.overview.body.client ?? client;
+      setTimeout(render, MAX_ANSWER_AGE + 10);
     }
   } catch {
     loadError = 'a request to the gateway has failed';
@@ -43,29 +50,28 @@ function content(fence) {
 function outdatedNote() {
   const text = answers.main ? 'Not updated since ' + time(answeredAt) : 'Not loaded';
   const isExplained = knownServers()[0]?.problem;
-  return problem(isExplained ? text : `${text}: ${loadError}`);
+  return problem(isExplained ? text : `${text}: ${loadError || 'waiting for the gateway'}`);
 }
 
 function render() {
-  const fence = selectedFence, isOutdated = loadError && !signIn;
-  const hasProtectedTables = !signIn && health.servers?.[0].name === 'postgres';
+  const fence = selectedFence, isStale = isOutdated();
   document.title = (fence && fence + ' · ') + 'fencegate';
-  // The body always has the same children, so that an alert does not take the focus from an input.
-  update(document.body, make('body', {},
+  updateBody(make('body', {},
     make('header', {}, make('h1', {}, make('a', { href: '#' }, 'fencegate')), faint(health.store?.name),
-      make('span', { class: 'servers right' }, serverBadges(), signOutButton())),
-    make('div', {}, outageAlerts(), isOutdated && outdatedNote()),
-    make('main', { class: isOutdated ? 'outdated' : '' }, content(fence), isLoading() && note('Loading…')),
+      make('span', { class: 'servers right' }, serverBadges(), accountControls())),
+    make('div', {}, outageAlerts(), isStale && outdatedNote()),
+    make('main', { class: isStale ? 'outdated' : '', tabindex: -1 },
+      content(fence), isLoading() && note('Loading…')),
     make('footer', { class: 'faint small' },
-      hasProtectedTables && 'Not shown here: writes in plain SQL that a protected table has refused. '
-        + 'They are only in the log of Postgres.')));
+      `Times are in the zone ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`,
+      !readsAllFences() && client.readable.length > 0
+        && ` This key may read only ${client.readable.join(', ')}.`)));
 }
 
 function openPage() {
   selectedFence = fenceInUrl();
   answers = {};
   loadError = '';
-  replayEvents();
   render();
   refresh();
   scrollTo(0, 0);
@@ -75,4 +81,3 @@ const refresh = poll(loadPage), refreshHealth = poll(loadHealth);
 addEventListener('hashchange', openPage);
 addEventListener('submit', (event) => event.preventDefault());
 setInterval(() => { if (!document.hidden) render(); }, 1000);
-listen();

@@ -2,6 +2,12 @@
 
 const REQUEST_TIMEOUT = 15000, REFRESH_INTERVAL = 3000;
 
+/** An answer that is older than this is marked as outdated. */
+const MAX_ANSWER_AGE = 4500;
+
+/** The page is at the gateway's root, which a proxy may serve below a path. */
+const GATEWAY_URL = location.origin + location.pathname.replace(/\/$/, '');
+
 let clockOffset = 0;
 
 /** The gateway's clock, because the browser's may be wrong. */
@@ -10,10 +16,15 @@ const gatewayClock = () => Date.now() + clockOffset;
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 const fencePath = (fence) => '/v1/fences/' + encodeURIComponent(fence);
 
+function send(method, path, query) {
+  return fetch(GATEWAY_URL + path + '?' + new URLSearchParams(query), {
+    method, headers: headers(), cache: 'no-store', signal: AbortSignal.timeout(REQUEST_TIMEOUT),
+  });
+}
+
 async function get(path, query = {}) {
   const usedCredential = credential;
-  const response = await fetch(path + '?' + new URLSearchParams(query),
-    { headers: headers(), cache: 'no-store', signal: AbortSignal.timeout(REQUEST_TIMEOUT) });
+  const response = await send('GET', path, query);
   // The header has whole seconds, so following each response would make the clock jump.
   const drift = Date.parse(response.headers.get('Date')) - gatewayClock();
   if (Math.abs(drift) > 2000) clockOffset += drift;
@@ -32,13 +43,15 @@ async function awaitAll(requests) {
 function poll(load) {
   let wake;
   (async () => {
-    for (;;) {
+    for (let lastTook = 0; ;) {
       const woken = new Promise((done) => { wake = done; }), started = performance.now();
       // An error must not end the polling, or the page would show its last answer for ever.
       if (!document.hidden) await load().catch(reportError);
-      // A slow database is asked less often.
-      const rest = Math.min(5 * (performance.now() - started), REQUEST_TIMEOUT);
-      await Promise.all([pause(200), Promise.race([woken, pause(Math.max(REFRESH_INTERVAL, rest))])]);
+      // A database that is slow twice in a row is queried less often.
+      const took = performance.now() - started;
+      const rest = Math.max(REFRESH_INTERVAL - took, Math.min(2 * took, 2 * lastTook, REQUEST_TIMEOUT));
+      lastTook = took;
+      await Promise.all([pause(200), Promise.race([woken, pause(rest)])]);
     }
   })();
   document.addEventListener('visibilitychange', () => wake());

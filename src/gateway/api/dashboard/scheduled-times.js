@@ -9,7 +9,7 @@ function timesStrip(times, kind = '') {
 }
 
 function scheduledTimesSection({ body, error }) {
-  const frame = (...children) => section(heading('Scheduled times'), children);
+  const frame = (...children) => section('Scheduled times', children);
   if (error) return frame(problem(error));
   if (!body.times.length) return null;
   const name = (time) => scheduledText(time.scheduled_for);

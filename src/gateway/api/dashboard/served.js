@@ -12,5 +12,5 @@ function servedSection(fence, { body, error }) {
   const line = (kind) => (served) => make('p', {}, kind + ' ', make('b', {}, served.name), ' ',
     make('span', { class: 'faint small' }, guard(served), prefix(served), served.read_only && ', read-only'));
   const lines = [...body.tables.filter(isShown).map(line('Table')), ...body.functions.filter(isShown).map(line('Function'))];
-  return lines.length > 0 && section(heading('Served by this gateway'), lines);
+  return lines.length > 0 && section('Served by this gateway', lines);
 }

@@ -1,10 +1,11 @@
 // Is anything down? This has a request of its own, which also works without the database.
 
-let health = {}, gatewayDownSince = null;
+let health = {}, healthCheckedAt = 0, gatewayDownSince = null;
 
 async function loadHealth() {
   try {
     health = (await get('/readyz')).body;
+    healthCheckedAt = performance.now();
     gatewayDownSince = null;
   } catch {
     gatewayDownSince ??= gatewayClock();
@@ -22,11 +23,12 @@ function knownServers() {
 }
 
 function serverBadges() {
-  // Green above a page that is still empty would read as "all is well".
-  const up = isLoading() ? 'plain' : 'good';
+  const isOld = performance.now() - healthCheckedAt > MAX_ANSWER_AGE;
+  // Green above a page that is empty or outdated would read as "all is well".
+  const up = isOld || isLoading() || isOutdated() ? 'plain' : 'good';
   return [
     knownServers().map(({ name, problem }) =>
-      problem ? badge('bad', name + ' is down') : badge(up, name + ' is up')),
+      problem ? badge('bad', name + ' is down') : badge(up, name + (isOld ? ' was up' : ' is up'))),
     !gatewayDownSince && health.status === 'draining' && badge('warn', 'the gateway is shutting down'),
   ];
 }
@@ -34,6 +36,7 @@ function serverBadges() {
 function outageAlerts() {
   return knownServers().filter((server) => server.problem).map((server) => make('div', { class: 'alert' },
     make('strong', { role: 'alert' }, `The ${server.role} ${server.name} is down`),
-    make('div', {}, `Since ${time(server.down_since)} (${since(server.down_since)}): ${server.problem}`),
+    make('div', {},
+      `Since ${time(server.down_since)} (${since(server.down_since, gatewayClock())}): ${server.problem}`),
     make('div', {}, server.impact)));
 }

@@ -1,10 +1,13 @@
 // Signing in and out. The credential outlasts a reload, and is forgotten with the browser's tab.
 
-const CREDENTIAL_KEY = 'fencegate-credential';
+/** Each gateway below the paths of one host has its own. */
+const CREDENTIAL_KEY = 'fencegate-credential ' + GATEWAY_URL;
 
 let credential = '';
 /** Null, unless the page asks for a credential. */
 let signIn = null;
+/** The name of the credential and the fences that it may read, once the gateway has said so. */
+let client = null;
 
 try {
   credential = sessionStorage.getItem(CREDENTIAL_KEY) ?? '';
@@ -14,6 +17,7 @@ const headers = () => credential ? { Authorization: 'Bearer ' + credential } : {
 
 function setCredential(value) {
   credential = value;
+  client = null;
   try {
     sessionStorage.setItem(CREDENTIAL_KEY, value);
   } catch { /* It then lasts until the next reload. */ }
@@ -24,10 +28,17 @@ function rejectCredential(reason) {
   setCredential('');
 }
 
-const signOutButton = () => credential && make('button', { id: 'sign-out', class: 'small' }, 'Sign out');
+const readsAllFences = () => !client || client.readable.includes('*');
+
+function accountControls() {
+  return [
+    client && make('span', { class: 'faint small' }, 'Signed in as ', make('b', {}, client.name)),
+    credential && make('button', { id: 'sign-out', class: 'small' }, 'Sign out'),
+  ];
+}
 
 function signInSection() {
-  return section(heading('Sign in'),
+  return section('Sign in',
     make('form', { id: 'sign-in' },
       make('input', { id: 'credential', type: 'password', placeholder: 'API key or JWT', 'aria-label': 'API key or JWT', autocomplete: 'current-password' }),
       make('button', {}, 'Sign in')),

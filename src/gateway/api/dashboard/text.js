@@ -9,13 +9,26 @@ function duration(ms) {
   return units.slice(largest, largest + 2).filter(([amount]) => amount).flat().join(' ');
 }
 
-/** Returns the time that has passed since a moment. */
-const since = (at) => duration(Math.max(1000, gatewayClock() - new Date(at)));
+/** Returns the time from a moment to the last answer, so that nothing moves while the gateway is silent. */
+const since = (at, now = answeredAt) => duration(Math.max(1000, now - new Date(at)));
 
 function time(at) {
   const date = new Date(at), isToday = date.toDateString() === new Date().toDateString();
   return isToday ? date.toLocaleTimeString() : date.toLocaleString([], { dateStyle: 'short', timeStyle: 'short' });
 }
+
+/** Returns the start and the end of a period, with the date and the time zone. Without an end, it goes on. */
+function period(start, end) {
+  const clock = { hour: 'numeric', minute: '2-digit', second: '2-digit', timeZoneName: 'short' };
+  const dated = { year: 'numeric', month: 'short', day: 'numeric', ...clock };
+  const from = new Date(start), to = new Date(end);
+  if (!end) return 'Since ' + from.toLocaleString([], dated);
+  const isSameDay = from.toDateString() === to.toDateString();
+  return from.toLocaleString([], dated) + ' to ' + to.toLocaleString([], isSameDay ? clock : dated);
+}
+
+/** Quotes a text for a command line, if that is needed. */
+const shellWord = (text) => /^[\w.:@%+/-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 
 /** Shortens a scheduled time. It stays in UTC, because a job's date is its midnight there. */
 const scheduledText = (at) => at.replace('T00:00:00Z', '').replace('T', ' ').replace('Z', ' UTC');

@@ -44,10 +44,9 @@ function holderBar(holder, { x }, now) {
   const end = holder.ended_at ?? now, takeover = holder.taken_over_at;
   const span = (kind, from, to, tooltip) =>
     shape('line', { class: kind, x1: x(from), x2: x(to), y1: '50%', y2: '50%' }, tooltip);
-  const period = time(holder.granted_at) + ' to ' + (holder.ended_at ? time(end) : 'now');
   return [
     takeover && span('overdue', end, takeover, 'Expired, and not yet taken over'),
-    span('bar ' + holder.outcome, holder.granted_at, end, period),
+    span('bar ' + holder.outcome, holder.granted_at, end),
     // It reaches up to the row of the next holder.
     takeover && shape('line', { class: 'takeover', x1: x(takeover), x2: x(takeover), y1: '-50%', y2: '50%' },
       'Taken over at ' + time(takeover)),
@@ -59,6 +58,15 @@ function refusalMark({ at, reason, presented, current, source, count }, { x }) {
   const tooltip = text + ', at ' + time(at) + (count > 1 ? ', ' + count + ' times' : '');
   return shape('svg', { class: 'refusal', x: x(at), y: '50%' }, tooltip,
     shape('path', { d: 'M-5-5L5 5M-5 5L5-5' }));
+}
+
+function holderDetails(holder) {
+  const { forced_by: forcedBy, force_reason: reason, taken_over_at: takenOverAt } = holder;
+  // A job with `once` keeps its outcome if only its reservation is ended.
+  const action = holder.outcome === 'forced' || holder.scheduled_for ? 'Forced' : 'Reservation ended';
+  return make('div', { class: 'wide faint small' },
+    period(holder.granted_at, holder.ended_at), takenOverAt && ', taken over at ' + time(takenOverAt),
+    forcedBy && make('div', {}, `${action} by ${forcedBy}` + (reason ? ': ' + reason : '')));
 }
 
 function timelineRow({ holder, refusals }, axis, now) {
@@ -77,8 +85,7 @@ function timelineRow({ holder, refusals }, axis, now) {
       holder && holderBar(holder, axis, now), refusals.map((refusal) => refusalMark(refusal, axis))),
     caption(holder && make('span', { class: 'outcome ' + holder.outcome }, outcomeText(holder)),
       [length, length && count > 0 && ' · ', count > 0 && bad(writes)]),
-    holder?.forced_by && make('span', { class: 'wide faint small' },
-      'Forced by ' + holder.forced_by + (holder.force_reason ? ': ' + holder.force_reason : '')));
+    holder && holderDetails(holder));
 }
 
 /** Returns the rows and the axis for these holders, of which there is at least one. */

@@ -1,34 +1,23 @@
-// Refused writes and lost leases, each with the end of the lease that explains it.
+// Refused writes, and leases that have ended badly. Each incident has its own row, holder and time.
 
 const TROUBLE_PERIOD = 24 * 3600 * 1000;
-const TROUBLES = {
-  failed: 'failed', expired: 'lease expired', forced: 'forced release', refused: 'write refused',
-};
+const TROUBLES = { failed: 'failed', expired: 'lease expired', forced: 'forced release' };
 
-/** The troubles on the page with their causes, which are requested only once. */
-let explainedTroubles = new Map();
+const isRecent = (at) => answeredAt - new Date(at) < TROUBLE_PERIOD;
+const troubleTime = (lease) => lease.taken_over_at ?? lease.ended_at;
+const incidentKey = ({ fence, at }) => JSON.stringify([fence, at]);
+const historyOf = (incident) => answers.histories.get(incidentKey(incident)) ?? [];
 
-/** Adds the fence's newest refused write, and the lease that it or the trouble belongs to. */
-async function explainTrouble(trouble) {
-  const { fence } = trouble;
-  const { rejections } = (await get('/v1/rejections', { fence, limit: 1 })).body;
-  const refusal = rejections.find(({ at }) => gatewayClock() - new Date(at) < TROUBLE_PERIOD);
-  const { history } = (await get(fencePath(fence) + '/history')).body;
-  const isRefused = ({ number }) => refusal?.reason === 'stale' && number === refusal.presented;
-  const hasEndedSo = ({ outcome }) => outcome === trouble.trouble;
-  const lease = history.find(trouble.trouble === 'refused' ? isRefused : hasEndedSo);
-  return { ...trouble, refusal, lease };
-}
-
-async function explainTroubles(troubles) {
-  const explained = new Map(), key = (trouble) => JSON.stringify(trouble);
-  for (const trouble of troubles) {
-    const known = explainedTroubles.get(key(trouble));
-    // After an error, the trouble is shown without its cause until the next refresh.
-    explained.set(key(trouble), known ?? await explainTrouble(trouble).catch(() => null));
+/** Returns the history of the fence of each incident. It is requested only once for an incident. */
+async function loadHistories(incidents) {
+  const loaded = new Map();
+  for (const incident of incidents) {
+    const key = incidentKey(incident);
+    const load = async () => (await get(fencePath(incident.fence) + '/history')).body.history;
+    // After an error, the incident is shown without its holder until the next refresh.
+    if (!loaded.has(key)) loaded.set(key, answers.histories?.get(key) ?? await load().catch(() => null));
   }
-  explainedTroubles = explained;
-  return troubles.map((trouble) => explained.get(key(trouble)) ?? trouble);
+  return loaded;
 }
 
 function leaseEndText(lease) {
@@ -46,39 +35,54 @@ function leaseEndText(lease) {
   }
 }
 
-function troubleRow({ fence, trouble, at, refusal, lease }) {
-  const isReported = refusal?.source === 'report';
-  const state = trouble !== 'refused' ? badge('warn', TROUBLES[trouble] ?? trouble)
-    : isReported ? badge('warn', 'write reported') : badge('bad', TROUBLES.refused);
-  const write = refusal && [
-    refusalText(refusal.reason, refusal.presented, refusal.current, isReported), ...refusalDetails(refusal),
-  ].join(' · ');
-  const text = lease ? [leaseEndText(lease), detail(write)] : write;
-  return fenceRow(fence, state, text, faint(since(at) + ' ago'));
+/** Returns the lease whose token was refused, if the history has it. */
+function refusedLease(refusal) {
+  return refusal.reason === 'stale' && historyOf(refusal).find(({ number }) => number === refusal.presented);
 }
 
-function troublesSection(troubles, { jobs }) {
-  const isShownAsJob = ({ fence, trouble, refusal }) =>
-    !view.list && !refusal && jobs?.some((job) => job.fence === fence && job.last_outcome === trouble);
+function refusalRow(refusal) {
+  const isReported = refusal.source === 'report', lease = refusedLease(refusal);
+  const write = [
+    refusalText(refusal.reason, refusal.presented, refusal.current, isReported), ...refusalDetails(refusal),
+  ].join(' · ');
+  const state = isReported ? badge('warn', 'write reported') : badge('bad', 'write refused');
+  const text = lease ? [leaseEndText(lease), detail(write)] : write;
+  return fenceRow(refusal.fence, state, text, incidentTime(refusal.at));
+}
+
+function refusalsSection({ refusals = [], table_refusal: tableRefusal }) {
   return listSection({
-    list: 'troubles', title: 'Recent trouble', summary: 'in the last 24 hours',
-    rows: troubles.filter((it) => !isShownAsJob(it)).map(troubleRow), hasMore: troubles.length === view.limit,
+    list: 'troubles', title: 'Refused writes', summary: 'in the last 24 hours',
+    legend: refusals.length > 0 && 'The newest of each fence',
+    rows: [tableRefusalRow(tableRefusal), ...refusals.map(refusalRow)].filter(Boolean),
+    hasMore: refusals.length === view.limit,
   });
 }
 
-/**
- * Lists all tables, or those that a fence may guard. Any fence may guard a table that has a fence column, or
- * is in optional mode.
- */
-function lostProtectionAlerts({ lost_protections: all = [] }, fence = '') {
-  const tables = all.filter((lost) => !fence || (lost.fence ?? fence) === fence);
-  if (!tables.length) return null;
-  const title = tables.length === 1 ? 'A table has lost its protection'
-    : `${tables.length} tables have lost their protection`;
-  return make('div', { class: 'alert' },
-    make('strong', { role: 'alert' }, title),
-    make('div', {}, 'Run each statement as the owner of its table. The gateway checks again within a minute.'),
-    tables.slice(0, FIRST_ROWS).map(({ table, problem, remedy }) =>
-      make('p', {}, make('b', {}, table), ': ' + problem, command(remedy))),
-    tables.length > FIRST_ROWS && note('There are more. The command “fencegate migrate” lists all.'));
+/** Returns a fence's newest lease that has ended badly, even if a refused write has followed it. */
+function leaseTrouble(trouble) {
+  const history = historyOf(trouble);
+  if (trouble.trouble !== 'refused') {
+    return { ...trouble, lease: history.find(({ outcome }) => outcome === trouble.trouble) };
+  }
+  const lease = history.find((it) => TROUBLES[it.outcome] && isRecent(troubleTime(it)));
+  return lease && { fence: trouble.fence, trouble: lease.outcome, at: troubleTime(lease), lease };
+}
+
+function troubleRow({ fence, trouble, at, lease }) {
+  const state = badge('warn', TROUBLES[trouble] ?? trouble);
+  return fenceRow(fence, state, lease && leaseEndText(lease), incidentTime(at));
+}
+
+function troublesSection({ troubles, jobs }) {
+  const hasMore = troubles.length === view.limit;
+  const isShownAsJob = ({ fence, trouble }) =>
+    !view.list && !hasMore && jobs?.some((job) => job.fence === fence && job.last_outcome === trouble);
+  const shown = troubles.map(leaseTrouble).filter((it) => it && !isShownAsJob(it));
+  shown.sort((a, b) => new Date(b.at) - new Date(a.at));
+  // If all of them are refused writes, the card above has the button for more.
+  return shown.length > 0 && listSection({
+    list: 'troubles', title: 'Failed and lost leases', summary: 'in the last 24 hours',
+    rows: shown.map(troubleRow), hasMore,
+  });
 }

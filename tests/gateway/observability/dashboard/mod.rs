@@ -1,127 +1,25 @@
-//! The dashboard in Chromium, on a window as wide as a telephone.
+//! The dashboard in Chromium.
 
-use std::process::Command;
+mod browser;
+mod connections;
+mod forced_releases;
+mod incidents;
+mod navigation;
 
 use regex::Regex;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
+use self::browser::Browser;
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway},
     support::{
-        Backend, Etcd, Process, Session,
+        Backend, Etcd, Session,
         backend::etcd_url,
         eventually,
         eventually::CONDITION_TIMEOUT,
-        folder,
-        gateway::{ClientsFile, HttpClient, assert_json},
-        installed_programs,
-        ports::{Port, with_free_ports},
-        readiness_probe,
+        gateway::{ClientsFile, assert_json},
     },
 };
-
-const WIDTH: u64 = 390;
-
-/// A browser with one window, which chromedriver controls (WebDriver).
-struct Browser {
-    http: reqwest::Client,
-    /// URL of the session.
-    session: String,
-    _driver: Process,
-    _port: Port,
-    _folder: TempDir,
-}
-
-impl Browser {
-    /// Opens the dashboard of the gateway that this client uses.
-    async fn open(gateway: &HttpClient) -> Self {
-        let (driver, driver_port, folder) = with_free_ports(|| async {
-            let (folder, port) = (folder("browser"), Port::reserve());
-            let mut command = Command::new(installed_programs::find("chromedriver", "chromium-driver", &[]));
-            command
-                .arg(format!("--port={}", port.number()))
-                .env("TMPDIR", folder.path());
-            let mut driver = Process::spawn("chromedriver", command, &folder.path().join("log"));
-            driver
-                .ready(|| async { readiness_probe::get(port.number(), "/status").await.map(drop) })
-                .await?;
-            Ok((driver, port, folder))
-        })
-        .await;
-        let mut browser = Self {
-            http: reqwest::Client::builder().no_proxy().build().unwrap(),
-            session: format!("http://127.0.0.1:{}/session", driver_port.number()),
-            _driver: driver,
-            _port: driver_port,
-            _folder: folder,
-        };
-        let metrics = json!({"width": WIDTH, "height": 800, "pixelRatio": 1});
-        let session = browser
-            .send(
-                "",
-                json!({"capabilities": {"alwaysMatch": {
-                    // How long to look for an element.
-                    "timeouts": {"implicit": CONDITION_TIMEOUT.as_millis() as u64},
-                    "goog:loggingPrefs": {"browser": "SEVERE"},
-                    "goog:chromeOptions": {
-                        "args": ["--headless", "--no-sandbox", "--disable-dev-shm-usage"],
-                        "mobileEmulation": {"deviceMetrics": metrics},
-                    },
-                }}}),
-            )
-            .await;
-        browser.session = format!("{}/{}", browser.session, session["sessionId"].as_str().unwrap());
-        let page = format!("http://127.0.0.1:{}/", gateway.port());
-        browser.send("/url", json!({"url": page})).await;
-        browser
-    }
-
-    async fn send(&self, command: &str, body: Value) -> Value {
-        let request = self.http.post(format!("{}{command}", self.session)).json(&body);
-        let answer: Value = request.send().await.unwrap().json().await.unwrap();
-        assert!(answer["value"]["error"].is_null(), "{command}: {answer}");
-        answer["value"].clone()
-    }
-
-    async fn run(&self, script: &str) -> Value {
-        self.send("/execute/sync", json!({"script": script, "args": []}))
-            .await
-    }
-
-    async fn text(&self) -> String {
-        let page = self.run("return document.body.innerText").await;
-        page.as_str().unwrap().into()
-    }
-
-    /// Waits until the page shows this text.
-    #[track_caller]
-    fn shows(&self, text: &str) -> impl Future<Output = ()> {
-        eventually(CONDITION_TIMEOUT, async move || self.text().await.contains(text))
-    }
-
-    /// Returns the path of the only element that this XPath finds.
-    async fn element(&self, xpath: &str) -> String {
-        let found = self
-            .send("/element", json!({"using": "xpath", "value": xpath}))
-            .await;
-        let id = found.as_object().unwrap().values().next().unwrap();
-        format!("/element/{}", id.as_str().unwrap())
-    }
-
-    async fn click(&self, xpath: &str) {
-        let element = self.element(xpath).await;
-        self.send(&format!("{element}/click"), json!({})).await;
-    }
-
-    /// Replaces the text of an input field.
-    async fn enter(&self, id: &str, text: &str) {
-        let element = self.element(&format!("//input[@id='{id}']")).await;
-        self.send(&format!("{element}/clear"), json!({})).await;
-        self.send(&format!("{element}/value"), json!({"text": text}))
-            .await;
-    }
-}
 
 /// Returns the contrast of each kind of badge in both themes, as WCAG defines it.
 const BADGE_CONTRASTS: &str = "
@@ -198,29 +96,45 @@ async fn dashboard_follows_leases_and_refusals() {
     browser.shows("billing\nwrite refused").await;
     browser.shows("Token 1 refused, 2 is current").await;
 
-    let width = browser.run("return document.documentElement.scrollWidth").await;
-    assert_eq!(width, WIDTH, "nothing is cut off");
+    browser.assert_nothing_is_cut_off().await;
     let errors = browser.send("/se/log", json!({"type": "browser"})).await;
     assert_eq!(errors, json!([]));
 }
 
 #[tokio::test]
-async fn dashboard_asks_for_a_key_until_it_is_right() {
-    let clients = ClientsFile::new([("reader", json!({"bill*": ["read"]}))]);
+async fn dashboard_asks_for_a_key_and_says_what_it_may_read() {
+    let clients = ClientsFile::new([
+        ("billing-team", json!({"bill*": ["read"]})),
+        ("worker", json!({"*": ["lease"]})),
+        ("operator", json!({"*": ["read"]})),
+    ]);
     let gateway = sqlite_gateway(|config| *config = clients.config(None)).await;
     let browser = Browser::open(&gateway.client()).await;
-    browser.shows("Sign in").await;
-    browser.enter("credential", "wrong").await;
-    browser.click("//button[text()='Sign in']").await;
+    browser.sign_in("wrong").await;
     browser.shows("The gateway does not accept this key").await;
-    browser.enter("credential", clients.key("reader")).await;
-    browser.click("//button[text()='Sign in']").await;
+    browser.sign_in(clients.key("operator")).await;
     browser.shows("No lock was acquired yet.").await;
+    browser
+        .shows("FENCEGATE_API_KEY=your-key fencegate run example")
+        .await;
     browser.send("/refresh", json!({})).await;
-    browser.shows("No lock was acquired yet.").await;
+    browser.shows("Signed in as operator").await;
     browser.shows("sqlite is up").await;
-    browser.click("//button[text()='Sign out']").await;
-    browser.shows("fencegate key new dashboard --read-only").await;
+
+    let worker = gateway.client().with_credential(clients.key("worker"));
+    worker.acquire_for("payroll", "5m").await;
+    for (name, text) in [
+        ("worker", "This key may read no fence."),
+        ("billing-team", "No lock that this key may read was acquired yet."),
+    ] {
+        browser.click("//button[text()='Sign out']").await;
+        browser.shows("fencegate key new dashboard --read-only").await;
+        browser.sign_in(clients.key(name)).await;
+        browser.shows(text).await;
+        browser.shows(&format!("Signed in as {name}")).await;
+    }
+    browser.shows("This key may read only bill*.").await;
+    browser.assert_nothing_is_cut_off().await;
 }
 
 #[tokio::test]
@@ -293,8 +207,7 @@ async fn timeline_shows_a_takeover_and_the_late_write_with_labels_as_text() {
         .run("return document.querySelectorAll('img, i').length")
         .await;
     assert_eq!(markup, 0);
-    let width = browser.run("return document.documentElement.scrollWidth").await;
-    assert_eq!(width, WIDTH, "nothing is cut off");
+    browser.assert_nothing_is_cut_off().await;
     assert_eq!(
         browser.send("/se/log", json!({"type": "browser"})).await,
         json!([])
@@ -364,10 +277,7 @@ async fn operator_releases_the_confirmed_lease_and_markup_stays_text() {
     let client = gateway.client().with_credential(clients.key("ada"));
     let first = client.acquire_for("billing", "10m").await;
     let browser = Browser::open(&client).await;
-    let sign_in = async |name| {
-        browser.enter("credential", clients.key(name)).await;
-        browser.click("//button[text()='Sign in']").await;
-    };
+    let sign_in = async |name| browser.sign_in(clients.key(name)).await;
     let confirm = async || {
         browser.enter("reason", MARKUP).await;
         // Not a click: a refresh may move the button at that moment.
@@ -381,6 +291,9 @@ async fn operator_releases_the_confirmed_lease_and_markup_stays_text() {
     browser.click("//a[b='billing']").await;
     browser.shows("Held by").await;
     assert!(!browser.text().await.contains("Release by force"));
+    browser
+        .shows("sign in with a key that has the right “admin”")
+        .await;
 
     browser.click("//button[text()='Sign out']").await;
     sign_in("ada").await;
@@ -401,8 +314,7 @@ async fn operator_releases_the_confirmed_lease_and_markup_stays_text() {
     client.put("billing", MARKUP, &second, "late").await.expect(412);
     browser.shows(&format!("key {MARKUP} · from ada")).await;
     assert_eq!(browser.run("return document.images.length").await, 0);
-    let width = browser.run("return document.documentElement.scrollWidth").await;
-    assert_eq!(width, WIDTH, "nothing is cut off");
+    browser.assert_nothing_is_cut_off().await;
 }
 
 #[tokio::test]
@@ -431,8 +343,7 @@ async fn reader_sees_which_server_is_down_and_which_job_is_overdue() {
     let clients = ClientsFile::new([("reader", json!({"night*": ["read"]}))]);
     let gateway = InProcessGateway::start(&backend.url, Some(&etcd_url(&etcd)), clients.config(None)).await;
     let browser = Browser::open(&gateway.client()).await;
-    browser.enter("credential", clients.key("reader")).await;
-    browser.click("//button[text()='Sign in']").await;
+    browser.sign_in(clients.key("reader")).await;
     browser.shows("nightly\noverdue\nLast success 2 d").await;
     browser.shows("✓\n✓\n✓\n?\n?").await;
     browser.shows("etcd is up").await;

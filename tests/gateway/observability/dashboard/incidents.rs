@@ -1,0 +1,153 @@
+//! Refused writes, lost leases and protected tables.
+
+use regex::Regex;
+use serde_json::json;
+
+use super::browser::Browser;
+use crate::{
+    in_process_gateway::{GatewayBackend, InProcessGateway},
+    support::{Backend, eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile},
+};
+
+#[tokio::test]
+async fn first_page_has_the_refusal_of_a_table_for_the_keys_that_may_see_it() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let tables = "create table invoice (); create table ledger (); create table payment (tenant int);
+        select fencegate.protect('invoice', mode => 'optional'), fencegate.protect('ledger', 'accounts'),
+               fencegate.protect('payment', fence_column => 'tenant', mode => 'report');
+        select fencegate.watch_job('export', fencegate.acquire('export', '1 h'))";
+    session.must(tables).await;
+    let paused = session.acquire("nightly").await;
+    session.expire("nightly").await;
+    let next = "select fencegate.release('nightly', fencegate.acquire('nightly'), exit_code => 0)";
+    session.must(next).await;
+    let late = format!(
+        "set local fencegate.token = '{}'; insert into invoice default values",
+        paused.expose()
+    );
+    assert_eq!(session.run(&late).await, Err("ZF001".into()));
+
+    let clients = ClientsFile::new([
+        ("operator", json!({"*": ["read"]})),
+        ("accountant", json!({"accounts": ["read"]})),
+    ]);
+    let gateway = InProcessGateway::start(&backend.url, None, clients.config(None)).await;
+    let browser = Browser::open(&gateway.client()).await;
+    browser.sign_in(clients.key("operator")).await;
+    for text in [
+        "public.invoice\nwrite refused\nThe writer’s token was not current",
+        "Jobs whose token has never arrived\nexport\nno token",
+        "public.invoice\noptional",
+        "public.ledger\nenforce",
+        "public.payment\nreport",
+    ] {
+        browser.shows(text).await;
+    }
+    let shown_at = browser
+        .run("return Date.parse(document.querySelector('time').dateTime) / 1000")
+        .await;
+    let recorded = "select extract(epoch from at)::bigint from fencegate.latest_table_refusal()";
+    assert_eq!(shown_at.to_string(), session.text(recorded).await);
+    browser.assert_nothing_is_cut_off().await;
+    let metric = format!("\nfencegate_table_refusal_timestamp_seconds {shown_at}\n");
+    let operator = gateway.client().with_credential(clients.key("operator"));
+    eventually(CONDITION_TIMEOUT, async || {
+        operator.get("/metrics").await.text().contains(&metric)
+    })
+    .await;
+
+    let accountant = gateway.client().with_credential(clients.key("accountant"));
+    let overview = accountant.get("/v1/troubles").await.expect(200).json();
+    assert_eq!(overview["protected_table_count"], 1);
+    for hidden in ["invoice", "payment", "export", "table_refusal"] {
+        assert!(!overview.to_string().contains(hidden), "{overview}");
+    }
+    browser.click("//button[text()='Sign out']").await;
+    browser.sign_in(clients.key("accountant")).await;
+    let without_token = session.run("insert into ledger default values").await;
+    assert_eq!(without_token, Err("ZF003".into()));
+    browser
+        .shows("public.ledger\nwrite refused\nThe writer had no token")
+        .await;
+    browser.visit(&accountant, "/#accounts").await;
+    browser.shows("Refused by public.ledger").await;
+}
+
+#[tokio::test]
+async fn each_incident_has_its_own_holder_and_time() {
+    let backends = [GatewayBackend::sqlite().await, GatewayBackend::postgres().await];
+    let mut clients = Vec::new();
+    for backend in &backends {
+        let gateway = backend
+            .gateway_with(|config| config.allow_force_release = true)
+            .await;
+        clients.push(gateway.client());
+    }
+    let browser = Browser::open(&clients[0]).await;
+    for client in &clients {
+        let lease = async |label| {
+            client
+                .lease("billing", json!({"label": label, "ttl": "5m"}))
+                .await
+                .token()
+        };
+        let refuse = async |token: &str, total: usize| {
+            client.put("billing", "k", token, "late").await.expect(412);
+            eventually(CONDITION_TIMEOUT, async || {
+                client.get("/v1/rejections").await.json()["rejections"][total - 1].is_object()
+            })
+            .await;
+        };
+        let first = lease("holder-a").await;
+        let release = client.request("DELETE", "/v1/fences/billing/lease?exit_code=0");
+        release.token(&first).await.expect(204);
+        refuse(&first, 1).await;
+        lease("holder-b").await;
+        client.force_release("billing").await.expect(204);
+
+        // The refusal is first the older incident, and then the newer one.
+        for total in [1, 2] {
+            browser.visit(client, "/?list=troubles").await;
+            browser
+                .shows("billing\nwrite refused\nThe lease of holder-a had already been released")
+                .await;
+            browser
+                .shows("billing\nforced release\nThe lease of holder-b was ended by")
+                .await;
+            let times = "return [...document.querySelectorAll('time')].map(time => time.dateTime)";
+            let refused_at = &client.get("/v1/rejections").await.json()["rejections"][0]["at"];
+            let forced_at = &client.get("/v1/fences/billing/history").await.json()["history"][0]["ended_at"];
+            assert_eq!(browser.run(times).await, json!([refused_at, forced_at]));
+            refuse(&first, total + 1).await;
+        }
+
+        for job in (1..=8).map(|n| format!("job-{n}")) {
+            let release = client.request("DELETE", &format!("/v1/fences/{job}/lease?exit_code=1"));
+            release.token(&client.acquire(&job).await).await.expect(204);
+        }
+        browser.visit(client, "/").await;
+        browser.shows("billing\nwrite refused").await;
+        assert_eq!(browser.rows("Failed and lost leases").await.len(), 8);
+
+        // Each token gets a row of its own.
+        let (_, secret) = first.split_once('-').unwrap();
+        for number in 100..125 {
+            client
+                .put("billing", "k", &format!("{number}-{secret}"), "late")
+                .await
+                .expect(412);
+        }
+        browser.visit(client, "/#billing").await;
+        browser.shows("These are the newest 25.").await;
+        assert_eq!(browser.rows("Refused and reported writes").await.len(), 25);
+    }
+
+    let zone = json!({"cmd": "Emulation.setTimezoneOverride", "params": {"timezoneId": "Asia/Tokyo"}});
+    browser.send("/goog/cdp/execute", zone).await;
+    browser.shows("Times are in the zone Asia/Tokyo.").await;
+    let period = Regex::new(r"(?s)^holder-b\n.*:\d\d:\d\d.* GMT\+9 to .*:\d\d:\d\d.* GMT\+9").unwrap();
+    let rows = browser.rows("Timeline").await;
+    assert!(period.is_match(&rows[0]), "{rows:?}");
+    browser.assert_nothing_is_cut_off().await;
+}
