@@ -11,14 +11,14 @@ use utoipa::ToSchema;
 use crate::{
     clock::Moment,
     error::Error,
-    fence::{Fence, JobStatus, Listing, LostProtection, NameFilter, TroubledFence},
-    http_api::{FenceInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
+    fence::{
+        Fence, JobStatus, Listing, LostProtection, NameFilter, ProtectedTable, TableRefusal, TroubledFence,
+    },
+    http_api::{FenceInfo, RejectionInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
     lease::Locks,
 };
 
-/// How many fences are searched for waiters, beginning with those that have been held longest.
-const MAX_SEARCHED_FENCES: u32 = 10_000;
-/// For how many of those fences the lock service is queried. Each of them costs a request.
+/// For how many of the longest held fences a lock service is queried. Each of them costs a request.
 const MAX_QUERIED_LOCKS: u32 = 1_000;
 
 /// Describes a holder that uses the same lock service, but another database.
@@ -32,12 +32,26 @@ pub const OTHER_DATABASE_ADVICE: &str =
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = TroubleList))]
 pub struct Overview {
+    /// The client of this request. Absent if the gateway has no authentication.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<ClientInfo>,
     /// The database, and the lock service if that is another server.
     pub servers: Vec<ServerHealth>,
     /// The tables that had lost their protection at the gateway's last check, which it makes once a minute.
     /// Absent if there are none. The query does not filter or limit this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_protections: Vec<LostProtection>,
+    /// The protected tables at that check, by name. `search` matches a table's name or its fence, and
+    /// `prefix` does not apply. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub protected_tables: Vec<ProtectedTable>,
+    /// The number of those tables, including those beyond the limit.
+    #[serde(default)]
+    pub protected_table_count: u64,
+    /// The latest write that a protected table has refused, however long ago. The query does not filter it.
+    /// Absent if there is none, or if the client may not see that table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_refusal: Option<TableRefusalInfo>,
     /// The jobs, overdue and failed ones first. Null unless the database is Postgres.
     pub jobs: Option<Vec<JobInfo>>,
     /// The number of jobs, including those beyond the limit, up to 10,000. Retired jobs do not count.
@@ -55,6 +69,34 @@ pub struct Overview {
     pub held_count: u64,
     /// The fences that had trouble in the last 24 hours, newest first.
     pub troubles: Vec<TroubleInfo>,
+    /// The newest refused write of each fence in the last 24 hours, newest first. Writes that a table in
+    /// report mode has accepted come last. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refusals: Vec<RejectionInfo>,
+}
+
+/// An authenticated client of a gateway.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+pub struct ClientInfo {
+    /// Its name.
+    pub name: String,
+    /// The fences that it may read, as names and as patterns such as `invoices:*`.
+    pub readable: Vec<String>,
+}
+
+/// A write that a protected table has refused.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+pub struct TableRefusalInfo {
+    /// When it was refused, as RFC 3339 in whole seconds.
+    pub at: Option<String>,
+    /// The table, with its schema; null if it has since been renamed or dropped.
+    pub table: Option<String>,
+    /// The table's fence; null if a column names the fence of each row, and in optional mode.
+    pub fence: Option<String>,
+    /// `stale`, `not-renewed`, `missing` or `truncate`.
+    pub reason: String,
 }
 
 /// A job, and whether it has run.
@@ -108,13 +150,15 @@ impl Overview {
             let troubles = locks.fences().troubled(filter, limit).await?;
             let without_token = locks.fences().jobs_without_token(filter, limit).await?;
             let holders = read_holders(locks, filter, limit).await?;
-            Ok::<_, Error>((jobs, troubles, without_token, holders))
+            let refusals = locks.fences().recent_rejections(filter, limit).await?;
+            let table_refusal = locks.fences().latest_table_refusal().await?;
+            Ok::<_, Error>((jobs, troubles, without_token, holders, refusals, table_refusal))
         };
         let (servers, lists) = futures::future::join(servers, lists).await;
-        let (jobs, troubles, without_token, holders) = lists?;
+        let (jobs, troubles, without_token, holders, refusals, table_refusal) = lists?;
         Ok(Self {
             servers,
-            lost_protections: Vec::new(),
+            table_refusal: table_refusal.map(TableRefusalInfo::from),
             job_count: jobs.as_ref().map_or(0, |jobs| jobs.total),
             jobs_by_state: jobs
                 .as_ref()
@@ -125,6 +169,8 @@ impl Overview {
             held_count: holders.total,
             fences: holders.first.into_iter().map(FenceInfo::from).collect(),
             troubles: troubles.into_iter().map(TroubleInfo::from).collect(),
+            refusals: refusals.into_iter().map(RejectionInfo::from).collect(),
+            ..Self::default()
         })
     }
 }
@@ -132,12 +178,17 @@ impl Overview {
 /// Returns the fences in use, without those whose locks the lock service knows to have ended.
 async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
     let count_held = |fences: &[Fence]| fences.iter().filter(|fence| fence.is_held).count() as u64;
-    let searched = limit.max(MAX_SEARCHED_FENCES);
-    let mut holders = locks.fences().longest_held(filter, searched).await?;
+    // Only a lock service knows which of its locks have waiters, or have ended.
+    let searched = if locks.service().is_some() {
+        limit.max(MAX_QUERIED_LOCKS)
+    } else {
+        limit
+    };
+    let awaited = locks.locally_awaited_fences();
+    let mut holders = locks.fences().longest_held(filter, &awaited, searched).await?;
     let fences = &mut holders.first;
     let not_searched = holders.total.saturating_sub(count_held(fences));
-    let max_queried = limit.max(MAX_QUERIED_LOCKS) as usize;
-    locks.describe_fences(fences, max_queried).await;
+    locks.describe_fences(fences).await;
     holders.total = count_held(fences) + not_searched;
 
     fences.retain(|fence| fence.is_held || fence.reserved_for.is_some());
@@ -224,6 +275,17 @@ impl From<TroubledFence> for TroubleInfo {
             fence: troubled.fence.to_string(),
             at: rfc3339(troubled.at),
             trouble: troubled.trouble,
+        }
+    }
+}
+
+impl From<TableRefusal> for TableRefusalInfo {
+    fn from(refusal: TableRefusal) -> Self {
+        Self {
+            at: rfc3339(refusal.at),
+            table: refusal.table,
+            fence: refusal.fence,
+            reason: refusal.reason,
         }
     }
 }

@@ -72,6 +72,12 @@ spec:
           for: 15m
           labels: { severity: warning }
           annotations: { summary: "Clients write after their leases have ended. The data is safe" }
+        - alert: FencegateTableRefusedWrite
+          expr: time() - max by (job) (fencegate_table_refusal_timestamp_seconds) < 15 * 60
+          labels: { severity: warning }
+          annotations:
+            summary: A protected table has refused a write
+            description: The dashboard and `fencegate status` name the table
         - alert: FencegateLeasesLost
           expr: sum(rate(fencegate_lease_losses_total[10m])) > 0.1
           for: 10m

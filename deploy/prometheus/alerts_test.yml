@@ -95,3 +95,20 @@ tests:
               summary: "Tables that have lost their protection: 1"
               description: The gateway's log and dashboard have the statement that protects each table again
       - { eval_time: 5m, alertname: FencegateProtectionLost }
+  # A table refuses one write after an hour. The alert fires once for both gateways, for a quarter of an hour.
+  - interval: 1m
+    input_series:
+      - series: 'fencegate_table_refusal_timestamp_seconds{job="fencegate", instance="a"}'
+        values: 0x59 3600x30
+      - series: 'fencegate_table_refusal_timestamp_seconds{job="fencegate", instance="b"}'
+        values: 0x60 3600x29
+    alert_rule_test:
+      - { eval_time: 59m, alertname: FencegateTableRefusedWrite }
+      - eval_time: 62m
+        alertname: FencegateTableRefusedWrite
+        exp_alerts:
+          - exp_labels: { severity: warning, job: fencegate }
+            exp_annotations:
+              summary: A protected table has refused a write
+              description: The dashboard and `fencegate status` name the table
+      - { eval_time: 76m, alertname: FencegateTableRefusedWrite }

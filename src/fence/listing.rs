@@ -63,3 +63,16 @@ pub struct JobStatus {
     /// The latest scheduled times, oldest first.
     pub times: Vec<(ScheduledTime, TimeOutcome)>,
 }
+
+/// A write that a protected table has refused, as `sql/history/latest_table_refusal.sql` describes it.
+#[derive(Debug)]
+pub struct TableRefusal {
+    /// When it was refused, in whole seconds.
+    pub at: OffsetDateTime,
+    /// The table, unless it has since been renamed or dropped.
+    pub table: Option<String>,
+    /// The fence that guards the whole table, if it has one.
+    pub fence: Option<String>,
+    /// `stale`, `not-renewed`, `missing` or `truncate`.
+    pub reason: String,
+}

@@ -32,7 +32,7 @@ use time::OffsetDateTime;
 
 pub use self::fenced_transaction::{Database, FencedTransaction, Isolation};
 pub use history::{Ending, ForceNote, Holding, Outcome, TroubledFence};
-pub use listing::{JobStatus, Listing, NameFilter};
+pub use listing::{JobStatus, Listing, NameFilter, TableRefusal};
 pub use misplaced_token::MisplacedToken;
 pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
 pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
@@ -418,9 +418,14 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
         limit: u32,
     ) -> Result<Vec<Fence>, Error>;
 
-    /// Returns the held fences, the longest held first, and then the reserved ones. The total counts only the
-    /// held ones.
-    async fn longest_held(&self, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error>;
+    /// Returns the held fences, and then the reserved ones. The total counts only the held ones. Those in
+    /// `awaited` or with waiters in the database come first, and then the longest held.
+    async fn longest_held(
+        &self,
+        filter: &NameFilter,
+        awaited: &[String],
+        limit: u32,
+    ) -> Result<Listing<Fence>, Error>;
 
     /// Returns the length of the database's own queue for each of these fences, if it has such queues.
     async fn count_waiters(&self, fences: &[&str]) -> Result<Vec<Option<u64>>, Error> {
@@ -471,6 +476,16 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     /// Returns up to `limit` fences that had trouble in the last 24 hours, newest first.
     async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error>;
 
+    /// Returns the newest rejection of up to `limit` fences in the last 24 hours, newest first. Refused
+    /// writes take precedence over those that were only reported.
+    async fn recent_rejections(&self, filter: &NameFilter, limit: u32)
+    -> Result<Vec<StoredRejection>, Error>;
+
+    /// Returns the latest write that a protected table has refused.
+    async fn latest_table_refusal(&self) -> Result<Option<TableRefusal>, Error> {
+        Ok(None)
+    }
+
     /// Returns the tables that fences protect. In Postgres, only its operators may see them.
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {
         Ok(Vec::new())
@@ -504,7 +519,8 @@ pub struct LostProtection {
 }
 
 /// A table whose triggers check the tokens of its writers.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "gateway", derive(utoipa::ToSchema))]
 pub struct ProtectedTable {
     /// Its name, with its schema.
     pub table: String,

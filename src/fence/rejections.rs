@@ -318,7 +318,7 @@ pub(super) async fn read_from_postgres(
 }
 
 #[cfg(feature = "postgres-base")]
-fn read_rejection(row: &PgRow) -> Result<StoredRejection, Error> {
+pub(super) fn read_rejection(row: &PgRow) -> Result<StoredRejection, Error> {
     let late: Option<i64> = row.try_get("late_ms")?;
     Ok(StoredRejection {
         id: row.try_get("id")?,

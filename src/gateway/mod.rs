@@ -53,7 +53,7 @@ use auth::{AuthenticatedClient, Rights};
 use connection_limit::ConnectionLimit;
 use extract::BodyMemory;
 use middleware::{access_log::AccessLog, origin_check::OwnOrigin};
-use protection_check::LostProtections;
+use protection_check::Protections;
 use telemetry::Telemetry;
 
 /// The state that all requests share.
@@ -77,7 +77,7 @@ struct Gateway {
     telemetry: Telemetry,
     access_log: Arc<AccessLog>,
     health: HealthState,
-    lost_protections: LostProtections,
+    protections: Protections,
     /// Writes, releases and some reads, which go on if their clients disconnect.
     tasks: TaskTracker,
 }
@@ -97,7 +97,7 @@ impl Gateway {
             access_log: AccessLog::new(telemetry.metrics.clone(), config.log_lines),
             telemetry,
             health: HealthState::default(),
-            lost_protections: LostProtections::default(),
+            protections: Protections::default(),
             tasks: TaskTracker::new(),
             locks,
             store,

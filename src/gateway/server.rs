@@ -72,7 +72,7 @@ pub async fn serve(
         tokio::spawn(file_reload::watch(gateway.config.tls.clone())),
     ]
     .map(AbortOnDropHandle::new);
-    gateway.lost_protections.wait_for_first_check().await;
+    gateway.protections.wait_for_first_check().await;
 
     let log_accept_error = connection_limit::accept_error_handler(metrics.clone());
     let mut server = Server::<SocketAddr>::from_listener(listener)

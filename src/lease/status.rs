@@ -144,12 +144,10 @@ impl Locks {
         })
     }
 
-    /// Like [`Locks::describe_fence`], for a list. Queries the lock service only for the first `max_queried`
-    /// fences.
+    /// Like [`Locks::describe_fence`], for a list.
     #[doc(hidden)]
-    pub async fn describe_fences(&self, fences: &mut [Fence], max_queried: usize) {
-        let queried = fences.len().min(max_queried);
-        self.update_locks(&mut fences[..queried]).await;
+    pub async fn describe_fences(&self, fences: &mut [Fence]) {
+        self.update_locks(fences).await;
         self.add_waiters(fences).await;
     }
 
@@ -225,6 +223,12 @@ impl Locks {
                 fence.waiting = Some(local + fence.waiting.unwrap_or(0).saturating_sub(1));
             }
         }
+    }
+
+    /// Returns the names of the fences for which clients wait in this process.
+    #[doc(hidden)]
+    pub fn locally_awaited_fences(&self) -> Vec<String> {
+        self.queues.fences()
     }
 
     /// Returns the error for a fence that another client holds or has reserved.

@@ -80,6 +80,11 @@ impl LocalQueues {
         self.0.lock().get(fence).map_or(0, Weak::strong_count)
     }
 
+    /// Returns the names of the fences that have a waiter in this process.
+    pub fn fences(&self) -> Vec<String> {
+        self.0.lock().keys().map(FenceName::to_string).collect()
+    }
+
     /// Returns the number of queues with a waiter.
     pub fn count(&self) -> usize {
         self.0.lock().len()

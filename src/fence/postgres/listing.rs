@@ -12,8 +12,9 @@ use crate::{
     database::postgres::{self as database, PgQuery, PrimaryPool, Timestamp},
     error::Error,
     fence::{
-        Ending, Fence, JobStatus, Listing, NameFilter, ScheduledTime, TroubledFence,
+        Ending, Fence, JobStatus, Listing, NameFilter, ScheduledTime, TableRefusal, TroubledFence,
         recent_times::TimeOutcome,
+        rejections::{StoredRejection, read_rejection},
     },
     name::FenceName,
 };
@@ -53,6 +54,7 @@ pub(super) async fn search(
 pub(super) async fn longest_held(
     pool: &PrimaryPool,
     filter: &NameFilter,
+    awaited: &[String],
     limit: u32,
 ) -> Result<Listing<Fence>, Error> {
     let in_use = select_fences(&format!(
@@ -60,9 +62,12 @@ pub(super) async fn longest_held(
     ));
     let query = format!(
         "select *, count(*) filter (where held) over () as total from ({in_use}) in_use
-          order by held desc, granted_at, name limit $4"
+          order by held desc,
+                   name in (select unnest($5::text[]) union select fencegate.awaited_fences()) desc,
+                   granted_at, name
+          limit $4"
     );
-    let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
+    let rows = database::rows(pool, || filtered(&query, filter, limit).bind(awaited)).await?;
     read_listing(&rows, read_fence)
 }
 
@@ -108,6 +113,36 @@ pub(super) async fn troubled(
         }
     }
     Ok(troubled)
+}
+
+pub(super) async fn recent_rejections(
+    pool: &PrimaryPool,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Vec<StoredRejection>, Error> {
+    let query = format!(
+        "select *, (extract(epoch from late) * 1000)::bigint as late_ms
+           from (select distinct on (name) *
+                   from (select *, fence as name from fencegate.rejections order by id desc limit 5000) newest
+                  where at > fencegate.clock() - interval '24 hours' and name <> '' and {MATCHES}
+                  order by name, source = 'report', id desc) of_each_fence
+          order by source = 'report', at desc limit $4"
+    );
+    let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
+    rows.iter().map(read_rejection).collect()
+}
+
+pub(super) async fn latest_table_refusal(pool: &PrimaryPool) -> Result<Option<TableRefusal>, Error> {
+    let query = || sqlx::query("select * from fencegate.latest_table_refusal()");
+    let Some(row) = database::optional(pool, query).await? else {
+        return Ok(None);
+    };
+    Ok(Some(TableRefusal {
+        at: row.try_get::<Timestamp, _>("at")?.0,
+        table: row.try_get("protected_table")?,
+        fence: row.try_get("fence")?,
+        reason: row.try_get("reason")?,
+    }))
 }
 
 pub(super) async fn jobs(

@@ -22,7 +22,8 @@ pub use self::fenced_transaction::enter;
 use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding,
     JobStatus, Jobs, Listing, LostProtection, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason,
-    Release, RunEnd, RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence,
+    Release, RunEnd, RunRequest, RunState, ScheduledTime, TableRefusal, TakeCondition, TakeRequest,
+    TroubledFence,
     lease_batches::{LeaseBatches, Replacement},
     notifications::Notifications,
     recent_times::TimeOutcome,
@@ -452,8 +453,13 @@ impl FenceAdmin for PostgresFences {
         listing::search(&self.pool, filter, is_held, after, limit).await
     }
 
-    async fn longest_held(&self, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
-        listing::longest_held(&self.pool, filter, limit).await
+    async fn longest_held(
+        &self,
+        filter: &NameFilter,
+        awaited: &[String],
+        limit: u32,
+    ) -> Result<Listing<Fence>, Error> {
+        listing::longest_held(&self.pool, filter, awaited, limit).await
     }
 
     async fn count_waiters(&self, fences: &[&str]) -> Result<Vec<Option<u64>>, Error> {
@@ -524,6 +530,18 @@ impl FenceAdmin for PostgresFences {
 
     async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error> {
         listing::troubled(&self.pool, filter, limit).await
+    }
+
+    async fn recent_rejections(
+        &self,
+        filter: &NameFilter,
+        limit: u32,
+    ) -> Result<Vec<StoredRejection>, Error> {
+        listing::recent_rejections(&self.pool, filter, limit).await
+    }
+
+    async fn latest_table_refusal(&self) -> Result<Option<TableRefusal>, Error> {
+        listing::latest_table_refusal(&self.pool).await
     }
 
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {

@@ -77,8 +77,13 @@ impl FenceAdmin for SqliteFences {
         listing::search(&self.file, filter, is_held, after, limit).await
     }
 
-    async fn longest_held(&self, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
-        listing::longest_held(&self.file, filter, limit).await
+    async fn longest_held(
+        &self,
+        filter: &NameFilter,
+        awaited: &[String],
+        limit: u32,
+    ) -> Result<Listing<Fence>, Error> {
+        listing::longest_held(&self.file, filter, awaited, limit).await
     }
 
     async fn history(
@@ -108,6 +113,14 @@ impl FenceAdmin for SqliteFences {
 
     async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error> {
         listing::troubled(&self.file, filter, limit).await
+    }
+
+    async fn recent_rejections(
+        &self,
+        filter: &NameFilter,
+        limit: u32,
+    ) -> Result<Vec<StoredRejection>, Error> {
+        listing::recent_rejections(&self.file, filter, limit).await
     }
 
     /// The numbers of a deleted fence are never reused: see `sql/fences/delete_idle_fences.sql`. This
@@ -210,7 +223,7 @@ impl FenceAdmin for SqliteFences {
     }
 }
 
-fn read_rejection(row: &SqliteRow) -> Result<StoredRejection, Error> {
+pub(super) fn read_rejection(row: &SqliteRow) -> Result<StoredRejection, Error> {
     let late: Option<i64> = row.try_get("late")?;
     Ok(StoredRejection {
         id: row.try_get("id")?,

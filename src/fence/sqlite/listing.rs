@@ -10,6 +10,7 @@ use sqlx::{
 };
 
 use super::{
+    admin::read_rejection,
     fence_row::{read_fence, select_fences},
     history::read_name,
     timestamps::{boot_clock, milliseconds, now, read_time},
@@ -17,7 +18,7 @@ use super::{
 use crate::{
     database::sqlite::SqliteFile,
     error::Error,
-    fence::{Fence, Listing, NameFilter, TroubledFence},
+    fence::{Fence, Listing, NameFilter, TroubledFence, rejections::StoredRejection},
 };
 
 /// How long a fence counts as troubled.
@@ -71,6 +72,7 @@ pub(super) async fn search(
 pub(super) async fn longest_held(
     file: &SqliteFile,
     filter: &NameFilter,
+    awaited: &[String],
     limit: u32,
 ) -> Result<Listing<Fence>, Error> {
     let query = format!(
@@ -78,9 +80,11 @@ pub(super) async fn longest_held(
           where name in (select name from current_token indexed by current_token_held where {IS_HELD}
                          union all select fence from reservation where until > $7)
             and {MATCHES}
-          order by {IS_HELD} desc, granted_at, name limit $4"
+          order by {IS_HELD} desc, name in (select value from json_each($8)) desc, granted_at, name limit $4"
     );
-    let query = filtered(query, file, filter, limit).bind(now());
+    let query = filtered(query, file, filter, limit)
+        .bind(now())
+        .bind(json!(awaited).to_string());
     let rows = query.fetch_all(file.pool()).await?;
     let fences = rows.iter().map(|row| read_fence(row, file.server_run()));
     Ok(Listing {
@@ -123,4 +127,20 @@ pub(super) async fn troubled(
         })
     };
     rows.iter().map(troubled).collect()
+}
+
+pub(super) async fn recent_rejections(
+    file: &SqliteFile,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Vec<StoredRejection>, Error> {
+    let query = format!(
+        "select * from rejection left join rejection_key using (id)
+          where id in (select max(id) from (select id, fence as name from rejection where at > $7)
+                        where {MATCHES} group by name)
+          order by at desc limit $4"
+    );
+    let query = filtered(query, file, filter, limit).bind(now() - milliseconds(TROUBLE_PERIOD));
+    let rows = query.fetch_all(file.pool()).await?;
+    rows.iter().map(read_rejection).collect()
 }

@@ -98,7 +98,7 @@ pub(super) async fn list(
         gateway.read(found).await?
     };
     let next = next_page(&mut fences, limit, |fence| &fence.name);
-    gateway.locks.describe_fences(&mut fences, usize::MAX).await;
+    gateway.locks.describe_fences(&mut fences).await;
     // The lock service may know that a lock has ended.
     fences.retain(|fence| is_held.is_none_or(|is_held| fence.is_held == is_held));
     let fences = fences.into_iter().map(FenceInfo::from).collect();

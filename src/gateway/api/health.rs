@@ -147,7 +147,9 @@ impl HealthState {
 /// Checks the database and the lock service regularly, as long as the gateway runs.
 pub(in crate::gateway) async fn monitor_health(gateway: Arc<Gateway>) {
     loop {
-        gateway.check_health().await;
+        if gateway.check_health().await.store.is_none() {
+            gateway.update_table_refusal_metric().await;
+        }
         tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
     }
 }

@@ -8,9 +8,9 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::fences::{readable_names, uncached};
 use crate::{
-    gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError},
+    gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError, protection_check::may_see_table},
     http_api::{HistoryEntry, ScheduledTimeList, milliseconds},
-    overview::Overview,
+    overview::{ClientInfo, Overview},
 };
 
 #[derive(Deserialize, IntoParams)]
@@ -105,8 +105,8 @@ pub(super) async fn times(
 ///
 /// Whether a server is down, whether each job has run, and who holds what. `troubles` has the fences with a
 /// failed job, an expired lease, a force release or a refused write in the last 24 hours, each with its
-/// newest trouble. The lists have only fences that the client may read. To see the lost protection of a
-/// table with a fence column, a client needs that right on all fences.
+/// newest trouble. The lists have only fences that the client may read. To see a table with a fence
+/// column or in optional mode, a client needs that right on all fences.
 #[utoipa::path(
     get, path = "/v1/troubles", operation_id = "listTroubles", tag = "monitoring",
     params(TroubleQuery),
@@ -122,6 +122,24 @@ pub(super) async fn troubles(
     let servers = async { gateway.servers_for(&client, &gateway.check_health().await) };
     let overview = Overview::read(&gateway.locks, &filter, limit, servers);
     let mut overview = gateway.read(overview).await?;
-    overview.lost_protections = gateway.lost_protections.visible_to(&client);
+    overview.lost_protections = gateway.protections.lost(&client);
+    (overview.protected_tables, overview.protected_table_count) =
+        gateway.protections.tables(&client, &query.search, limit);
+    overview
+        .table_refusal
+        .take_if(|refusal| !may_see_table(&client, refusal.fence.as_deref()));
+    overview.client = (!client.is_anonymous()).then(|| describe_client(&client));
     Ok(uncached(overview))
+}
+
+fn describe_client(client: &Principal) -> ClientInfo {
+    let patterns = client.rights().fences(Right::Read, "").into_iter();
+    let readable = patterns.map(|pattern| match pattern {
+        FencePattern::Prefix(prefix) => format!("{prefix}*"),
+        FencePattern::Name(name) => name.to_string(),
+    });
+    ClientInfo {
+        name: client.name().into(),
+        readable: readable.collect(),
+    }
 }

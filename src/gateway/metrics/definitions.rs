@@ -73,6 +73,8 @@ metrics! {
         "Writes of records and rows. `kind`: `put`, `patch`, `delete`, `insert`, `bulk-insert`, `bulk-upsert`, `call`, `transaction`. `outcome`: `written`; `replayed`, for a repeated Idempotency-Key; `refused`, for a stale token; `condition`, if the record or row had another version; `unknown`; `failed`.";
     REFUSALS, Counter, "refusals_total", ["reason"],
         "Refused tokens, also of checks and of fenced reads.";
+    TABLE_REFUSAL, Gauge, "table_refusal_timestamp_seconds", [],
+        "When a protected table last refused a write of any client, in seconds since 1970, or 0 if none has.";
     LOST_PROTECTIONS, Gauge, "lost_protections", [],
         "Tables that have lost their protection, at the last check. A gateway checks once a minute.";
     BATCH_WRITES, Histogram(BATCH_LENGTHS), "batch_writes", [],

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    in_process_gateway::GatewayBackend,
+    in_process_gateway::{GatewayBackend, InProcessGateway},
     support::{
         Session, eventually,
         eventually::CONDITION_TIMEOUT,
@@ -206,4 +206,31 @@ async fn clients_that_wait_at_another_gateway_are_counted() {
         _ = other.lease("a", json!({"wait": "5m"})).into_future() => panic!("the client has stopped waiting"),
         () = counted => {}
     }
+}
+
+#[tokio::test]
+async fn gateway_reads_only_the_listed_fences_among_10_000_held_ones() {
+    let backend = GatewayBackend::postgres().await;
+    let (proxy, store) = backend.database_proxy().await;
+    let client = InProcessGateway::start(&store, None, Default::default())
+        .await
+        .client();
+    let fences = "select fencegate.acquire('oldest', '1 h');
+        insert into fencegate.current_token
+        select copy.* from fencegate.current_token t, generate_series(1, 10000) n,
+               jsonb_populate_record(t, jsonb_build_object('name', 'order:' || n,
+                                                           'granted_at', clock_timestamp(),
+                                                           'holder', sha256(int4send(n)))) copy;
+        select fencegate.acquire('newest', '1 h'), fencegate.acquire('export.slot-2', '1 h');
+        insert into fencegate.waiter (fence, nonce, expires_at)
+        values ('newest', gen_random_uuid(), 'infinity'), ('export.slot-/', gen_random_uuid(), 'infinity'),
+               ('order:5', gen_random_uuid(), '-infinity')";
+    Session::open(&backend.store).await.must(fences).await;
+    let before = proxy.traffic().bytes();
+    let overview = client.get("/v1/troubles?limit=3").await.json();
+    assert_eq!(names(&overview["fences"]), ["newest", "export.slot-2", "oldest"]);
+    assert_eq!(overview["held_count"], 10_003);
+    // The gateway sends the name of each fence that it has read, to count its waiters.
+    let sent = proxy.traffic().bytes() - before;
+    assert!(sent < 50_000, "{sent} bytes");
 }
