@@ -93,7 +93,7 @@ async fn until_fresh(browser: &Browser) {
 async fn old_data_is_marked_and_stops_moving() {
     let backend = GatewayBackend::postgres().await;
     let client = backend.client().await;
-    client.acquire_for("billing", "1m").await;
+    client.acquire_for("billing", "10m").await;
     let network = Proxy::start(format!("127.0.0.1:{}", client.port())).await;
     let through_network = HttpClient::new(network.addr().port());
     let browser = Browser::open(&through_network).await;
