@@ -50,7 +50,8 @@ function content(fence) {
 function outdatedNote() {
   const text = answers.main ? 'Not updated since ' + time(answeredAt) : 'Not loaded';
   const isExplained = knownServers()[0]?.problem;
-  return problem(isExplained ? text : `${text}: ${loadError || 'waiting for the gateway'}`);
+  return make('p', { class: 'bad notice' },
+    isExplained ? text : `${text}: ${loadError || 'waiting for the gateway'}`);
 }
 
 function render() {
