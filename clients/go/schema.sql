@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 90;
+    revision constant int := 91;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1341,7 +1341,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 90$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 91$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -3725,7 +3725,9 @@ declare
     wanted text;
     request uuid;
     token text;
-    acquired jsonb := '{}';
+    names text[] := '{}';
+    acquired text[] := '{}';
+    token_of jsonb;
     ahead int := 0;
     seen fencegate.current_token;
 begin
@@ -3755,7 +3757,9 @@ begin
                 -- Gives the others back.
                 raise exception using errcode = 'lock_not_available';
             end if;
-            acquired := acquired || jsonb_build_object(wanted, token);
+            -- PL/pgSQL appends to an array in place, but would copy a jsonb each time.
+            names := names || wanted;
+            acquired := acquired || token;
         end loop;
     exception when lock_not_available then
         -- The last holder's transaction may still be open, too.
@@ -3763,7 +3767,8 @@ begin
         token := null;
     end;
     if token is not null then
-        tokens := array(select acquired ->> f from unnest(fences) with ordinality a(f, n) order by n);
+        token_of := jsonb_object(names, acquired);
+        tokens := array(select token_of ->> f from unnest(fences) with ordinality a(f, n) order by n);
     elsif waits then
         pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at, number => seen.number);
         return;
@@ -7382,14 +7387,19 @@ $file$;
 
 -- sql/tokens/add_token.sql
 execute $file$
--- Adds a token to the setting fencegate.token of this transaction, where triggers of protected tables find it. Spaces separate the tokens.
--- It is a single expression, so that Postgres inlines it.
+-- Adds a token to the setting fencegate.token of this transaction, where triggers of protected tables find
+-- it. Spaces separate the tokens. It is a single expression, so that Postgres inlines it.
+--
+-- A lock of a thousand fences calls it as often, with an ever longer setting. So it copies the setting as few
+-- times as possible, and calls no function that decodes its characters, such as rtrim.
 create or replace function fencegate.add_token(token text) returns text
     language sql volatile
     return set_config('fencegate.token', case
-        when strpos(' ' || current_setting('fencegate.token', true) || ' ', ' ' || token collate "C" || ' ') > 0
+        when strpos(current_setting('fencegate.token', true), token collate "C") > 0
+         and strpos(' ' || current_setting('fencegate.token', true) || ' ',
+                    ' ' || token collate "C" || ' ') > 0
         then current_setting('fencegate.token')
-        else rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), '')) end, true);
+        else coalesce(token || ' ' || nullif(current_setting('fencegate.token', true), ''), token) end, true);
 $file$;
 
 -- sql/tokens/admits.sql
@@ -7470,6 +7480,9 @@ begin
         raise exception 'fence "%": enter outside a transaction block guards nothing', fence
             using errcode = 'ZF005',
                   hint = 'Send begin first or switch autocommit off. Or, if the table is not protected, use one statement: update ... where ... and fencegate.enter(...)';
+    elsif strpos(token collate "C", ' ') > 0 then
+        -- A list is entered once for each of its fences, so only a refusal may read all of it.
+        token := coalesce(fencegate.token_for(fence, token), token);
     end if;
     if fencegate.admits(fence, fencegate.token_hash(token)) then
         if current_setting('citus.version', true) is not null then
@@ -7478,11 +7491,7 @@ begin
         return fencegate.add_token(token) is not null;
     end if;
     perform fencegate.require_fence_name(fence);
-    if fencegate.is_token_list(token) then
-        if fencegate.token_for(fence, token) is not null then
-            return fencegate.enter(fence, fencegate.token_for(fence, token));
-        end if;
-    else
+    if fencegate.is_token_list(token) is not true then
         perform fencegate.require_token(fence, token);
     end if;
     refusal := fencegate.refusal(fence, fencegate.token_hash(token));
@@ -7824,8 +7833,8 @@ create or replace function fencegate.token_for(fence text, tokens text) returns 
 as $$
 declare
     holder bytea := (select t.holder from fencegate.current_token t where t.name = fence collate "C");
-    -- The newest tokens come first.
-    candidates text := substr(tokens, 1, 500);
+    -- The newest tokens come first. Unlike substr, the cast does not read the rest of the text.
+    candidates text := tokens::varchar(500);
     token text;
 begin
     if holder is null or tokens is null then
@@ -7841,6 +7850,8 @@ begin
         -- Thousands of tokens are sorted into settings of the transaction, by the first byte of their hash.
         -- Otherwise a statement would hash all of them again for each of its fences.
         if attempt = 2 then
+            exit when tokens = current_setting('fencegate.sorted_tokens', true);
+            perform set_config('fencegate.sorted_tokens', tokens, true);
             perform set_config('fencegate.tokens_' || get_byte(fencegate.token_hash(t), 0), string_agg(t, ' '), true)
                from string_to_table(tokens, ' ') t group by get_byte(fencegate.token_hash(t), 0);
         end if;
@@ -7858,13 +7869,15 @@ create or replace function fencegate.try_enter(fence text, token text) returns b
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
 begin
+    if strpos(token collate "C", ' ') > 0 then
+        -- Not null, because fencegate.admits must still raise 40001 if the snapshot is too old to tell.
+        token := coalesce(fencegate.token_for(fence, token), '');
+    end if;
     if fencegate.admits(fence, fencegate.token_hash(token)) then
         if current_setting('citus.version', true) is not null then
             perform fencegate.begin_on_workers();
         end if;
         return fencegate.add_token(token) is not null;
-    elsif fencegate.is_token_list(token) then
-        return fencegate.try_enter(fence, fencegate.token_for(fence, token));
     end if;
     return false;
 end;

@@ -10,7 +10,9 @@ declare
     wanted text;
     request uuid;
     token text;
-    acquired jsonb := '{}';
+    names text[] := '{}';
+    acquired text[] := '{}';
+    token_of jsonb;
     ahead int := 0;
     seen fencegate.current_token;
 begin
@@ -40,7 +42,9 @@ begin
                 -- Gives the others back.
                 raise exception using errcode = 'lock_not_available';
             end if;
-            acquired := acquired || jsonb_build_object(wanted, token);
+            -- PL/pgSQL appends to an array in place, but would copy a jsonb each time.
+            names := names || wanted;
+            acquired := acquired || token;
         end loop;
     exception when lock_not_available then
         -- The last holder's transaction may still be open, too.
@@ -48,7 +52,8 @@ begin
         token := null;
     end;
     if token is not null then
-        tokens := array(select acquired ->> f from unnest(fences) with ordinality a(f, n) order by n);
+        token_of := jsonb_object(names, acquired);
+        tokens := array(select token_of ->> f from unnest(fences) with ordinality a(f, n) order by n);
     elsif waits then
         pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at, number => seen.number);
         return;

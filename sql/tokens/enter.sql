@@ -14,6 +14,9 @@ begin
         raise exception 'fence "%": enter outside a transaction block guards nothing', fence
             using errcode = 'ZF005',
                   hint = 'Send begin first or switch autocommit off. Or, if the table is not protected, use one statement: update ... where ... and fencegate.enter(...)';
+    elsif strpos(token collate "C", ' ') > 0 then
+        -- A list is entered once for each of its fences, so only a refusal may read all of it.
+        token := coalesce(fencegate.token_for(fence, token), token);
     end if;
     if fencegate.admits(fence, fencegate.token_hash(token)) then
         if current_setting('citus.version', true) is not null then
@@ -22,11 +25,7 @@ begin
         return fencegate.add_token(token) is not null;
     end if;
     perform fencegate.require_fence_name(fence);
-    if fencegate.is_token_list(token) then
-        if fencegate.token_for(fence, token) is not null then
-            return fencegate.enter(fence, fencegate.token_for(fence, token));
-        end if;
-    else
+    if fencegate.is_token_list(token) is not true then
         perform fencegate.require_token(fence, token);
     end if;
     refusal := fencegate.refusal(fence, fencegate.token_hash(token));

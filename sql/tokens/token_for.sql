@@ -5,8 +5,8 @@ create or replace function fencegate.token_for(fence text, tokens text) returns 
 as $$
 declare
     holder bytea := (select t.holder from fencegate.current_token t where t.name = fence collate "C");
-    -- The newest tokens come first.
-    candidates text := substr(tokens, 1, 500);
+    -- The newest tokens come first. Unlike substr, the cast does not read the rest of the text.
+    candidates text := tokens::varchar(500);
     token text;
 begin
     if holder is null or tokens is null then
@@ -22,6 +22,8 @@ begin
         -- Thousands of tokens are sorted into settings of the transaction, by the first byte of their hash.
         -- Otherwise a statement would hash all of them again for each of its fences.
         if attempt = 2 then
+            exit when tokens = current_setting('fencegate.sorted_tokens', true);
+            perform set_config('fencegate.sorted_tokens', tokens, true);
             perform set_config('fencegate.tokens_' || get_byte(fencegate.token_hash(t), 0), string_agg(t, ' '), true)
                from string_to_table(tokens, ' ') t group by get_byte(fencegate.token_hash(t), 0);
         end if;

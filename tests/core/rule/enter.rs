@@ -384,6 +384,45 @@ async fn token_of_several_locks_enters_each_of_their_fences() {
     assert_eq!(session.run(&enter("f")).await, Err("ZF001".into()));
 }
 
+/// It counts calls, which do not depend on the machine's load.
+#[tokio::test]
+async fn long_list_of_tokens_is_not_parsed_for_each_of_its_fences() {
+    let (_backend, mut session) = backend().await;
+    let held = "create table held as select 'm' || n as fence, fencegate.take('m' || n) as token
+                  from generate_series(1, 200) n;
+                set track_functions = 'all'";
+    session.must(held).await;
+    let list = "(select string_agg(token, ' ') from held)";
+    let entered = "select count(*) from held
+                    where token = any (string_to_array(current_setting('fencegate.token'), ' '))";
+    let parsed = "select from pg_stat_xact_user_functions where funcname = 'is_token_list'";
+    for function in ["enter", "try_enter"] {
+        let enter = format!("begin; select from held where fencegate.{function}(fence, {list})");
+        assert_eq!(session.run(&enter).await, Ok(200), "{function}");
+        assert_eq!(session.text(entered).await, "200", "{function}");
+        assert_eq!(session.run(parsed).await, Ok(0), "{function}");
+        session.must("rollback").await;
+    }
+    session.take("m150").await;
+    let refused = format!("select fence from held where not fencegate.try_enter(fence, {list})");
+    assert_eq!(session.text(&refused).await, "m150");
+}
+
+#[tokio::test]
+async fn list_with_a_token_that_is_newer_than_the_snapshot_has_to_be_repeated() {
+    let (backend, mut holder) = backend().await;
+    let g = holder.take("g").await.expose();
+    for function in ["enter", "try_enter"] {
+        let mut session = backend.session().await;
+        session
+            .must("begin isolation level repeatable read; select 1")
+            .await;
+        let both = format!("{g} {}", holder.take("f").await.expose());
+        let enter = format!("select fencegate.{function}('f', '{both}')");
+        assert_eq!(session.run(&enter).await, Err("40001".into()), "{function}");
+    }
+}
+
 #[tokio::test]
 async fn session_that_has_entered_is_disconnected_until_it_leaves() {
     let (backend, mut next) = backend().await;
