@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 91;
+    revision constant int := 92;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -170,7 +170,10 @@ as $$
         ('acquire_slot', 'name,slots,ttl,label,nonce,waits'),
         ('acquire_slot_as_owner', 'name,slots,ttl,label,nonce,waits'),
         ('add_token', 'token'),
+        ('admit_tokens', ''),
         ('admits', 'fence,hash'),
+        ('admitted_at', 'fence'),
+        ('admitted_value', 'relation,trigger,fence_column,prefix'),
         ('ancestors', 'relation'),
         ('awaited_fences', ''),
         ('backend_start', 'pid'),
@@ -207,6 +210,7 @@ as $$
         ('ended_lease', null),
         ('enter', 'fence,token'),
         ('enter_session', 'fence,token'),
+        ('evaluated_at', ''),
         ('exempt_table', null),
         ('exit_lock', ''),
         ('fence_nonce', 'nonce,fence'),
@@ -229,6 +233,7 @@ as $$
         ('has_optional_tables', ''),
         ('has_parent', 'relation'),
         ('has_sessions', 'token'),
+        ('has_slow_triggers', 'relation,mode'),
         ('has_succeeded', 'fence,token'),
         ('has_unchecked_token', ''),
         ('has_written', 'pid'),
@@ -291,7 +296,9 @@ as $$
         ('missing_grant', ''),
         ('new_children', ''),
         ('new_version', ''),
+        ('newest_hash', ''),
         ('note_protected_schemas', ''),
+        ('nothing_to_check_at', ''),
         ('number_floor', null),
         ('open_access', 'hash'),
         ('optional_schema', null),
@@ -363,6 +370,7 @@ as $$
         ('reserved_until', 't'),
         ('reset_for_tests', ''),
         ('revision', ''),
+        ('row_condition', 'relation,trigger,event,fence,fence_column,mode'),
         ('row_fence', 'prefix,value'),
         ('row_json', 'value'),
         ('row_version', 'row_json'),
@@ -377,6 +385,7 @@ as $$
         ('shorten', 'content,max_length'),
         ('skip_reason', 'fence,scheduled_for,backfill'),
         ('slot_queue', 'slot'),
+        ('slow_protections', ''),
         ('statement_seed', ''),
         ('status_report', 'fence,max_fences'),
         ('store_success', 'run'),
@@ -396,7 +405,9 @@ as $$
         ('token_for', 'fence,tokens'),
         ('token_hash', 'token'),
         ('token_lock', 'holder'),
+        ('tokens_admitted_at', ''),
         ('trigger_arguments', 'fence,fence_column,mode'),
+        ('trigger_suffix', 'relation'),
         ('troubled_fences', null),
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
@@ -1341,7 +1352,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 91$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 92$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -4532,7 +4543,7 @@ $file$;
 -- sql/tables/check_row.sql
 execute $file$
 -- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
--- it any more, and for the first row of each fence only: see fencegate.is_first_row. Arguments as in
+-- it any more, and for the first row of each fence only: see fencegate.row_condition. Arguments as in
 -- fencegate.check_statement.
 create or replace function fencegate.check_row() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
@@ -4754,15 +4765,14 @@ execute $file$
 -- Here and in the other internal functions, a `fence` beside a `fence_column` is that column's prefix.
 --
 --   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
---                           those of the tables above it, which have their level as a suffix. It has its own,
---                           too, because Postgres drops the inherited ones when it detaches the partition.
+--                           those of the tables above it, each with its fencegate.trigger_suffix. It has its
+--                           own, too, because Postgres drops the inherited ones when it detaches it.
 --   fencegate_move*         see the new fence of a row that moves to another partition, if inserts are free.
 --                           Each level has its own, for the time when it is detached.
 --   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
 --   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
 --
--- In optional mode, the triggers fire only in a transaction with a token or a fencegate.login_hash. Its
--- statement trigger sees only truncate, so that other writers evaluate that condition only for their rows.
+-- In optional mode, the statement trigger sees only truncate, so that a write evaluates only one condition.
 create or replace function fencegate.wanted_triggers(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns table (relation regclass, name name, definition text)
@@ -4778,13 +4788,6 @@ declare
                                    ', ' || quote_literal(fence))
         else format('%L, %L, %L', 'fence', fence, mode) end;
     template constant text := 'create or replace trigger %I %s on %s %s execute function fencegate.%s(%s)';
-    -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
-    -- may count as one.
-    hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
-    -- It spares a writer without a token every call of our functions. Keep it short: Postgres reads a
-    -- trigger's condition again for each statement.
-    has_token constant text := '(current_setting(''fencegate.token'', true) <> '''' '
-                               'or starts_with(current_setting(''application_name''), ''fencegate:''))';
     -- Both are null for a table that is not in a partition tree.
     parts oid[];
     levels int[];
@@ -4793,7 +4796,7 @@ declare
     part record;
     event text;
     events text[];
-    key text;
+    suffix text;
     condition text;
 begin
     -- For a join with this function, Postgres would read whole catalogs, once for each protected table.
@@ -4812,26 +4815,18 @@ begin
          cross join lateral (select c.relkind from pg_class c where c.oid = p.oid offset 0) c
     loop
         relation := part.oid;
+        suffix := case when part.relkind = 'p' then fencegate.trigger_suffix(relation) else '' end;
 
         -- Once the table is a partition, an update that moves a row out of it is a delete.
         events := operations || case when 'update' = any (operations) then array['delete'] end;
         for event in select distinct e from unnest(events) e loop
-            name := 'fencegate_row_' || event;
-            name := name || case when part.relkind = 'p' then '_' || part.level else '' end;
-            key := 'fencegate.statement_seed()';
-            if by_column and event <> 'delete' then
-                key := format(hash, 'new', fence_column, key);
-            end if;
-            if by_column and event <> 'insert' then
-                key := format(hash, 'old', fence_column, key);
-            end if;
+            name := 'fencegate_row_' || event || suffix;
             condition := concat(
                 case when event <> all (operations)
                      then format('pg_partition_root(%L) is not null and ', relation) end,
                 case when part.level > 0 and not is_optional
                      then format('not fencegate.inherits_trigger(%L, %L) and ', relation, name) end,
-                case when is_optional then has_token || ' and fencegate.has_unchecked_token()'
-                     else format('fencegate.is_first_row(%s)', key) end);
+                fencegate.row_condition(relation, name, event, fence, fence_column, mode));
             definition := format(template, name, 'after ' || event, relation,
                                  format('for each row when (%s)', condition), row_check, arguments);
             return next;
@@ -4840,7 +4835,8 @@ begin
         -- Before a row is written, it has no generated value yet.
         if part.relkind = 'p' and by_column and not is_generated
            and 'update' = any (operations) and 'insert' <> all (operations) then
-            name := 'fencegate_move' || case when part.level > 0 then '_' || part.level else '' end;
+            -- Until 0.1.14, this trigger had no suffix on the top level.
+            name := 'fencegate_move' || case suffix when '_0' then '' else suffix end;
             condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
             definition := format(template, name, 'before update', relation,
                                  format('for each row when (%s)', condition), 'check_row', arguments);
@@ -4864,9 +4860,10 @@ begin
         end if;
         if events is not null then
             name := 'fencegate_statement';
+            condition := case when is_optional
+                              then fencegate.row_condition(relation, name, 'truncate', null, null, mode) end;
             definition := format(template, name, 'before ' || array_to_string(events, ' or '), relation,
-                                 case when is_optional then format('when (%s)', has_token) end,
-                                 'check_statement', arguments);
+                                 'when (' || condition || ')', 'check_statement', arguments);
             return next;
         end if;
     end loop;
@@ -4897,7 +4894,7 @@ begin atomic
                                         where o.tgname like 'fencegate\_move%'))
            then exists (
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
-                where w.name = 'fencegate_move') end
+                where w.name like 'fencegate\_move%') end
     union all
     -- In optional mode, triggers that fire for statements do not see a fencegate.login_hash.
     select p.relation, p.fence, p.fence_column, p.mode, statement.operations
@@ -5009,7 +5006,8 @@ execute $file$
 --   call fencegate.renew_protections();
 --
 -- It tries again until the timeout while other transactions use a table. Writers queue behind each attempt:
--- see fencegate.longest_lock_wait.
+-- see fencegate.longest_lock_wait. With a timeout of zero, all tables stay locked until the caller commits,
+-- so it then leaves out the fencegate.slow_protections, which are safe.
 create or replace procedure fencegate.renew_protections(timeout interval default '10 s')
     language plpgsql
 as $$
@@ -5024,9 +5022,14 @@ declare
 begin
     for old in
         select distinct on (o.relation) o.*, o.relation::text as name, c.relowner::regrole as owner
-          from (select *, 'of a copy, which replicated' as kind from fencegate.copied_protections()
+          from (select *, 'of a copy, which replicated writes can get past' as kind
+                  from fencegate.copied_protections()
                 union all
-                select *, 'of an earlier version, which stale' from fencegate.outdated_protections()) o
+                select *, 'of an earlier version, which stale writes can get past'
+                  from fencegate.outdated_protections()
+                union all
+                select *, 'of an earlier version, which write many rows more slowly'
+                  from fencegate.slow_protections() where timeout > '0') o
           join pg_catalog.pg_class c on c.oid = o.relation
          order by o.relation, o.kind
     loop
@@ -5052,8 +5055,7 @@ begin
             perform pg_sleep(0.5);
         end loop;
         if problem is not null then
-            raise warning '% keeps the triggers % writes can get past: %. '
-                          'As %, run: call fencegate.renew_protections()',
+            raise warning '% keeps the triggers %: %. As %, run: call fencegate.renew_protections()',
                 old.name, old.kind, problem, old.owner;
         end if;
     end loop;
@@ -5285,6 +5287,25 @@ begin
         return false;
     end if;
     return exists (select from fencegate.protections() p where p.mode = 'optional');
+end;
+$$;
+$file$;
+
+-- sql/protections/has_slow_triggers.sql
+execute $file$
+-- Returns whether a table in this mode has row triggers without the shortcut of fencegate.row_condition, as
+-- until 0.1.14. They are safe, but check each row of a statement.
+create or replace function fencegate.has_slow_triggers(relation regclass, mode text) returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+begin
+    return mode = 'enforce' and exists (
+        select from fencegate.own_triggers(relation) t
+         where t.tgname like 'fencegate\_row\_%' and not exists (
+             select from pg_depend d join pg_proc f on f.oid = d.refobjid
+              where d.classid = 'pg_trigger'::regclass and d.objid = t.oid
+                and d.refclassid = 'pg_proc'::regclass and f.proname in ('admitted_at', 'admitted_value')
+             offset 0));
 end;
 $$;
 $file$;
@@ -5821,6 +5842,89 @@ begin atomic
 end;
 $file$;
 
+-- sql/protections/row_condition.sql
+execute $file$
+-- Returns the condition of the row trigger with this name, for one event. The other arguments are those of
+-- fencegate.wanted_triggers. Keep the condition short: Postgres reads it again for each statement.
+--
+-- A call of PL/pgSQL for each row would halve the speed of a bulk write. So the condition begins with a
+-- shortcut: functions that are declared immutable, although they are not. Postgres calls them at a
+-- statement's first row, and treats their results as constants for its other rows.
+--
+--   one fence        fencegate.admitted_at
+--   a fence column   fencegate.admitted_value, for the rows that have this value before and after the write
+--   optional mode    fencegate.nothing_to_check_at, and only if that is null, fencegate.tokens_admitted_at
+--   report mode      none, because it takes no locks
+--
+-- No shortcut can admit a stale write:
+-- 1. It spares a token the trigger only if fencegate.admits has accepted that token. It refuses nothing by
+--    itself: in every other case, the trigger fires and decides.
+-- 2. fencegate.admits holds the token's lock until the transaction ends, or rolls back to an earlier
+--    savepoint. Either also ends the statement, and a rollback undoes its rows.
+-- 3. Postgres keeps the constants with one execution of a statement, and never with its plan. So a prepared
+--    statement, or a loop in a procedure, calls the functions again each time.
+-- 4. If Postgres ever kept them longer, the next statement of the client would still fire the trigger,
+--    because the condition compares the time of the call with statement_timestamp(). That time does not
+--    advance within a procedure, so the tests check step 3 on each version of Postgres.
+create or replace function fencegate.row_condition(
+    relation regclass, trigger name, event text, fence text, fence_column name, mode text
+) returns text
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+declare
+    -- In the column's own collation, two names may count as one.
+    old_value constant text := 'old.' || quote_ident(fence_column) || '::text collate "C"';
+    new_value constant text := 'new.' || quote_ident(fence_column) || '::text collate "C"';
+    row_values text[] := case when fence_column is null then '{}'
+                              when event = 'insert' then array[new_value]
+                              when event = 'delete' then array[old_value]
+                              else array[new_value, old_value] end;
+    value text;
+    key text := 'fencegate.statement_seed()';
+    shortcut text;
+begin
+    if mode = 'optional' then
+        return 'coalesce(fencegate.nothing_to_check_at(), fencegate.tokens_admitted_at()) '
+               'is distinct from statement_timestamp()';
+    elsif mode = 'enforce' and fence_column is null then
+        shortcut := format('fencegate.admitted_at(%L) is distinct from statement_timestamp()', fence);
+    elsif mode = 'enforce' then
+        shortcut := format('(%s) is not true', concat_ws(' and ',
+            format('%s = fencegate.admitted_value(%L, %L, %L, %L)',
+                   row_values[1], relation, trigger, fence_column, coalesce(fence, '')),
+            row_values[1] || ' = ' || row_values[2],
+            'fencegate.evaluated_at() = statement_timestamp()'));
+    end if;
+    -- Of the other rows, the trigger fires for the first one of each fence.
+    foreach value in array row_values loop
+        key := format('hashtextextended(coalesce(%s, ''''), %s)', value, key);
+    end loop;
+    return concat_ws(' and ', shortcut, format('fencegate.is_first_row(%s)', key));
+end;
+$$;
+$file$;
+
+-- sql/protections/slow_protections.sql
+execute $file$
+-- Lists the tables for which fencegate.has_slow_triggers, with the arguments of their protection. A table is
+-- left out if new triggers would change more than its speed: it has lost its protection, or one of its
+-- partitions has a protection of its own.
+create or replace function fencegate.slow_protections()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+    with slow as materialized (
+        select * from fencegate.present_protections() p where fencegate.has_slow_triggers(p.relation, p.mode))
+    -- The triggers alone do not tell whether deletes are free: see fencegate.wanted_triggers.
+    select p.relation, p.fence, p.fence_column, p.mode, coalesce(stored.operations, p.operations)
+      from slow p, fencegate.protection_of(p.relation) stored
+     where p.relation::text not in (select b.protected_table from fencegate.broken_protections() b)
+       and not exists (
+           select from fencegate.partition_tree(p.relation) part, fencegate.protection_of(part.relid) own
+            where part.level > 0 and (own.arguments <> stored.arguments or own.operations is not null));
+$$;
+$file$;
+
 -- sql/protections/stored_fence.sql
 execute $file$
 -- Returns the value of fencegate.protected_table.fence. A prefix is stored with a slash behind it, which no
@@ -5847,6 +5951,37 @@ begin
         union
         select child from fencegate.new_children() child, fencegate.ancestors(child) a, pg_class c
          where c.oid = a and c.relnamespace = schema;
+end;
+$$;
+$file$;
+
+-- sql/protections/trigger_suffix.sql
+execute $file$
+-- Returns the end of the names of a partitioned table's row triggers. Postgres copies these triggers to each
+-- partition, and refuses to attach a table that has one of their names already. So each table needs its own.
+--
+-- A table keeps its suffix after a rename or a restore. Until 0.1.14, that was its level in the partition
+-- tree. A new suffix is a hash of the table's name, so that the same migrations give the same dump.
+create or replace function fencegate.trigger_suffix(relation regclass) returns text
+    language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+declare
+    suffix text := (select min(substring(t.tgname from '^fencegate_row_[a-z]+(_\w+)$'))
+                      from fencegate.own_triggers(relation) t);
+    hash bytea := convert_to(relation::text, 'UTF8');
+begin
+    while suffix is null loop
+        hash := sha256(hash);
+        suffix := '_p' || left(encode(hash, 'hex'), 8);
+        -- Another table may have had this name.
+        if exists (select from pg_partitioned_table p, lateral (
+                       select from pg_trigger t
+                        where t.tgrelid = p.partrelid and right(t.tgname, 10) = suffix
+                          and t.tgname between 'fencegate_row_a' and 'fencegate_row_z' offset 0) t) then
+            suffix := null;
+        end if;
+    end loop;
+    return suffix;
 end;
 $$;
 $file$;
@@ -7006,6 +7141,115 @@ end;
 $$;
 $file$;
 
+-- sql/tables/admit_tokens.sql
+execute $file$
+-- Applies fencegate.admits to each token of this transaction, for a table in optional mode: each must be the
+-- current token of its fence, whichever fence that is. The tokens are those of the setting fencegate.token,
+-- and the one of fencegate.login_hash.
+--
+-- Returns the tokens that it has not admitted. An empty word stands for the login's hash, and `required` for
+-- a missing token. As a role's default for the setting, that word makes a missing token an error: PGOPTIONS
+-- replaces the default, and fencegate.enter adds to it.
+--
+-- An admitted token stays current until the transaction ends, so each is checked only once. A rollback to a
+-- savepoint gives up the token's lock, and resets fencegate.checked_tokens, too. A session can forge that
+-- setting, but it could as well drop its token.
+create or replace function fencegate.admit_tokens() returns text[]
+    language plpgsql volatile
+as $$
+declare
+    -- The space tells a checked transaction that has only the login's hash from an unchecked one.
+    tokens text := coalesce(current_setting('fencegate.token', true), '') || ' ';
+    checked text := nullif(current_setting('fencegate.checked_tokens', true), '');
+    unchecked text := tokens;
+    login_hash bytea;
+    token text;
+    hash bytea;
+    fence text;
+    refused text[] := '{}';
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tokens = checked then
+        return refused;
+    -- New tokens come first: see fencegate.add_token.
+    elsif right(tokens, length(checked) + 1) = ' ' || checked then
+        unchecked := left(tokens, -length(checked) - 1);
+    elsif current_setting('application_name') ^@ 'fencegate:' then
+        login_hash := fencegate.login_hash();
+    end if;
+    if tokens = 'required ' and login_hash is null then
+        return '{required}';
+    end if;
+
+    -- The list ends with an empty word. That stands for the login's hash, unless a token has had this hash.
+    foreach token in array string_to_array(unchecked, ' ') loop
+        continue when token = 'required' or token = '' and login_hash is null;
+        hash := case token when '' then login_hash else fencegate.token_hash(token) end;
+        login_hash := nullif(login_hash, hash);
+        if current_setting('fencegate.arrival', true) = 'pending'
+           or token = '' and current_setting('fencegate.arrival', true) is distinct from 'recorded' then
+            is_done := fencegate.record_arrival() is null;
+        end if;
+        fence := fencegate.fence_of_token(hash);
+        continue when fence is not null and fencegate.admits(fence, hash);
+        refused := refused || token;
+    end loop;
+    if refused = '{}' then
+        checked := set_config('fencegate.checked_tokens', tokens, true);
+    end if;
+    return refused;
+end;
+$$;
+$file$;
+
+-- sql/tables/admitted_at.sql
+execute $file$
+-- The shortcut for a table with one fence: see fencegate.row_condition. Returns the start of this statement
+-- if a token of the transaction may write under the fence, and otherwise null.
+create or replace function fencegate.admitted_at(fence text) returns timestamptz
+    language plpgsql immutable security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+    if fencegate.admits(fence, fencegate.newest_hash()) then
+        return statement_timestamp();
+    end if;
+    return case when fencegate.newest_hash() is not null and fencegate.admits(fence, fencegate.token_hash(
+                    fencegate.token_for(fence, current_setting('fencegate.token', true))))
+                then statement_timestamp() end;
+end;
+$$;
+$file$;
+
+-- sql/tables/admitted_value.sql
+execute $file$
+-- The shortcut for a table with a fence column: see fencegate.row_condition. If the newest token may write,
+-- returns the value that this column has in the rows of the token's fence. It is the inverse of
+-- fencegate.row_fence.
+--
+-- It returns null if the trigger's condition reads a column that has another name by now, so that
+-- fencegate.check_row refuses the write. The condition cannot simply pass the column's number: a restore
+-- renumbers the columns, but leaves the condition's constants as they are.
+create or replace function fencegate.admitted_value(
+    relation regclass, trigger text, fence_column text, prefix text
+) returns text
+    language plpgsql immutable security definer set search_path = pg_catalog, pg_temp
+    set enable_seqscan = off
+as $$
+declare
+    fence text;
+    hash bytea;
+begin
+    select t.name, t.holder into fence, hash
+      from fencegate.current_token t where t.holder = fencegate.newest_hash();
+    return case when found and fence ^@ prefix
+                 and fencegate.condition_column(relation, trigger) = fence_column
+                 and fencegate.admits(fence, hash)
+                then nullif(substr(fence, length(prefix) + 1), '') end;
+end;
+$$;
+$file$;
+
 -- sql/tables/check_login_hash.sql
 execute $file$
 -- Decides about a write whose fencegate.login_hash was not admitted, as fencegate.check_write does for a
@@ -7032,74 +7276,37 @@ $file$;
 
 -- sql/tables/check_tokens.sql
 execute $file$
--- Checks a write to a table in optional mode: each token of this transaction must be the current token of its
--- fence, whichever fence that is. The tokens are those of the setting fencegate.token, and the one of
--- fencegate.login_hash. The triggers do not call this function if there is none.
---
--- The word `required` in that setting is no token. As a role's default, it makes a missing token an error:
--- PGOPTIONS replaces the default, and fencegate.enter adds to it. Without a relation, it has no effect.
---
--- An admitted token stays current until the transaction ends, so each is checked only once. A rollback to a
--- savepoint gives up the token's lock, and resets fencegate.checked_tokens, too. A session can forge that
--- setting, but it could as well drop its token.
+-- Checks a write to a table in optional mode. It refuses the write for each token that
+-- fencegate.admit_tokens has not admitted, unless the protection is lifted, or the lease is renewed in time.
+-- Without a relation, the setting `required` has no effect.
 create or replace function fencegate.check_tokens(relation oid) returns void
     language plpgsql volatile
 as $$
 declare
-    -- The space tells a checked transaction that has only the login's hash from an unchecked one.
-    tokens text := coalesce(current_setting('fencegate.token', true), '') || ' ';
-    checked text := nullif(current_setting('fencegate.checked_tokens', true), '');
-    unchecked text := tokens;
-    login_hash bytea;
     token text;
     hash bytea;
     fence text;
-    -- False if the write passes for a reason that may not hold for the next one, such as a lifted protection.
-    are_admitted boolean := true;
     -- As in fencegate.check_write.
     is_done boolean;
 begin
-    if tokens = checked then
-        return;
-    -- New tokens come first: see fencegate.add_token.
-    elsif right(tokens, length(checked) + 1) = ' ' || checked then
-        unchecked := left(tokens, -length(checked) - 1);
-    elsif current_setting('application_name') ^@ 'fencegate:' then
-        login_hash := fencegate.login_hash();
-    end if;
-    if tokens = 'required ' and login_hash is null then
-        if relation is not null and not fencegate.is_lifted(relation) then
-            is_done := fencegate.refuse('required', null, null, null, relation::regclass::text) is null;
-        end if;
-        return;
-    end if;
-
-    -- The list ends with an empty word. That stands for the login's hash, unless a token has had this hash.
-    foreach token in array string_to_array(unchecked, ' ') loop
-        continue when token = 'required' or token = '' and login_hash is null;
-        hash := case token when '' then login_hash else fencegate.token_hash(token) end;
-        login_hash := nullif(login_hash, hash);
-        if current_setting('fencegate.arrival', true) = 'pending'
-           or token = '' and current_setting('fencegate.arrival', true) is distinct from 'recorded' then
-            is_done := fencegate.record_arrival() is null;
-        end if;
-        fence := fencegate.fence_of_token(hash);
-        if fence is not null then
-            continue when fencegate.admits(fence, hash);
-            -- The fence has just changed hands, or its lease awaits a renewal.
-            if token = '' then
-                is_done := fencegate.check_login_hash(fence, hash, relation) is null;
-            else
-                is_done := fencegate.check_write(fence, relation, false) is null;
+    foreach token in array fencegate.admit_tokens() loop
+        if token = 'required' then
+            if relation is not null and not fencegate.is_lifted(relation) then
+                is_done := fencegate.refuse('required', null, null, null, relation::regclass::text) is null;
             end if;
+            return;
+        end if;
+        hash := case token when '' then fencegate.login_hash() else fencegate.token_hash(token) end;
+        fence := fencegate.fence_of_token(hash);
+        -- With a fence, that has just changed hands, or its lease awaits a renewal.
+        if fence is not null and token = '' then
+            is_done := fencegate.check_login_hash(fence, hash, relation) is null;
+        elsif fence is not null then
+            is_done := fencegate.check_write(fence, relation, false) is null;
         elsif not fencegate.is_lifted(relation) then
             is_done := fencegate.refuse('unknown', null, token, null, relation::regclass::text) is null;
         end if;
-        are_admitted := false;
     end loop;
-    if are_admitted then
-        checked := set_config('fencegate.checked_tokens', tokens, true);
-    end if;
 end;
 $$;
 $file$;
@@ -7113,20 +7320,19 @@ create or replace function fencegate.check_write(fence text, relation oid, is_re
     language plpgsql volatile
 as $$
 declare
-    tokens text := current_setting('fencegate.token', true);
+    tokens text;
     presented text;
     reason text := 'no-fence';
     current bigint;
     -- `perform` would add its SQL to the context of the error.
     is_done boolean;
 begin
-    -- Nearly all writes have one token, and it is current.
-    if not is_report and current_setting('fencegate.arrival', true) is distinct from 'pending'
-       and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
+    if not is_report and fencegate.admits(fence, fencegate.newest_hash()) then
         return;
     elsif current_setting('fencegate.arrival', true) = 'pending' then
         is_done := fencegate.record_arrival() is null;
     end if;
+    tokens := current_setting('fencegate.token', true);
     if fencegate.is_fence_name(fence) then
         presented := fencegate.token_for(fence, tokens);
         if not is_report and fencegate.admits(fence, fencegate.token_hash(presented)) then
@@ -7167,6 +7373,19 @@ end;
 $$;
 $file$;
 
+-- sql/tables/evaluated_at.sql
+execute $file$
+-- Returns the start of the statement in which Postgres has evaluated fencegate.admitted_value: see
+-- fencegate.row_condition. Its names are qualified for the same reason as in fencegate.is_first_row.
+create or replace function fencegate.evaluated_at() returns timestamptz
+    language plpgsql immutable
+as $$
+begin
+    return pg_catalog.statement_timestamp();
+end;
+$$;
+$file$;
+
 -- sql/tables/has_new_partition.sql
 execute $file$
 -- Only for the triggers of earlier versions, until fencegate.renew_protections has replaced them.
@@ -7201,8 +7420,8 @@ $file$;
 
 -- sql/tables/has_unchecked_token.sql
 execute $file$
--- The condition of the row triggers in optional mode: returns whether fencegate.check_tokens has yet to admit
--- a token of this transaction. Its names are qualified for the same reason as in fencegate.is_first_row.
+-- Only for the triggers of 0.1.14 in optional mode, until fencegate.renew_protections has replaced them.
+-- Returns whether fencegate.admit_tokens has yet to admit a token of this transaction.
 create or replace function fencegate.has_unchecked_token() returns boolean
     language plpgsql volatile
 as $$
@@ -7215,7 +7434,7 @@ $file$;
 
 -- sql/tables/is_first_row.sql
 execute $file$
--- The condition of the row triggers: returns whether this is the first row with this key. The key is a hash
+-- Part of fencegate.row_condition: returns whether this is the first row with this key. The key is a hash
 -- of the row's fence and of fencegate.statement_seed. So fencegate.check_row runs once for each fence that
 -- a statement writes, and the other rows cost a hash and a lookup.
 --
@@ -7266,6 +7485,41 @@ begin
     perform fencegate.check_write(p.fence, null, false) from fencegate.protected_schema p
       where p.name = (pg_identify_object_as_address('pg_class'::regclass, relation, 0)).object_names[1];
     return true;
+end;
+$$;
+$file$;
+
+-- sql/tables/newest_hash.sql
+execute $file$
+-- Returns the SHA-256 of the token that was last added to the setting fencegate.token. Nearly all writes need
+-- only this token. The result is null while fencegate.record_arrival is due, so that no shortcut skips it.
+-- It is a single expression, so that Postgres inlines it.
+create or replace function fencegate.newest_hash() returns bytea
+    language sql stable
+as $$
+    select case when current_setting('fencegate.arrival', true) is distinct from 'pending'
+                then fencegate.token_hash(split_part(current_setting('fencegate.token', true), ' ', 1)) end;
+$$;
+$file$;
+
+-- sql/tables/nothing_to_check_at.sql
+execute $file$
+-- The first shortcut of optional mode: see fencegate.row_condition. Returns the start of this statement if
+-- the session has neither a token nor a fencegate.login_hash, or if fencegate.admit_tokens has admitted them
+-- in this transaction. Otherwise it returns null.
+--
+-- This is all that a writer without a token pays for, so it has no `set` clause, and qualifies its names.
+create or replace function fencegate.nothing_to_check_at() returns timestamptz
+    language plpgsql immutable
+as $$
+begin
+    if pg_catalog.current_setting('fencegate.token', true) operator(pg_catalog.<>) ''
+       or pg_catalog.starts_with(pg_catalog.current_setting('application_name'), 'fencegate:') then
+        return case when pg_catalog.concat(pg_catalog.current_setting('fencegate.token', true), ' ')
+                         operator(pg_catalog.=) pg_catalog.current_setting('fencegate.checked_tokens', true)
+                    then pg_catalog.statement_timestamp() end;
+    end if;
+    return pg_catalog.statement_timestamp();
 end;
 $$;
 $file$;
@@ -7358,6 +7612,19 @@ create or replace function fencegate.statement_seed() returns bigint
 as $$
 begin
     return pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0);
+end;
+$$;
+$file$;
+
+-- sql/tables/tokens_admitted_at.sql
+execute $file$
+-- The second shortcut of optional mode: see fencegate.row_condition. Returns the start of this statement if
+-- all tokens of the transaction may write, and otherwise null.
+create or replace function fencegate.tokens_admitted_at() returns timestamptz
+    language plpgsql immutable security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+    return case when fencegate.admit_tokens() = '{}' then statement_timestamp() end;
 end;
 $$;
 $file$;
@@ -8409,6 +8676,10 @@ grant execute on function
     fencegate.present_protections(),
     fencegate.outdated_protections(),
     fencegate.copied_protections(),
+    fencegate.slow_protections(),
+    fencegate.has_slow_triggers(regclass, text),
+    fencegate.row_condition(regclass, name, text, text, name, text),
+    fencegate.trigger_suffix(regclass),
     fencegate.inherits_trigger(regclass, name)
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;
@@ -8468,6 +8739,11 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
+    fencegate.admitted_at(text),
+    fencegate.admitted_value(regclass, text, text, text),
+    fencegate.evaluated_at(),
+    fencegate.nothing_to_check_at(),
+    fencegate.tokens_admitted_at(),
     fencegate.statement_seed(),
     fencegate.is_first_row(bigint),
     fencegate.has_unchecked_token(),

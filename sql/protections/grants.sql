@@ -30,6 +30,10 @@ grant execute on function
     fencegate.present_protections(),
     fencegate.outdated_protections(),
     fencegate.copied_protections(),
+    fencegate.slow_protections(),
+    fencegate.has_slow_triggers(regclass, text),
+    fencegate.row_condition(regclass, name, text, text, name, text),
+    fencegate.trigger_suffix(regclass),
     fencegate.inherits_trigger(regclass, name)
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;

@@ -19,7 +19,7 @@ begin atomic
                                         where o.tgname like 'fencegate\_move%'))
            then exists (
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
-                where w.name = 'fencegate_move') end
+                where w.name like 'fencegate\_move%') end
     union all
     -- In optional mode, triggers that fire for statements do not see a fencegate.login_hash.
     select p.relation, p.fence, p.fence_column, p.mode, statement.operations

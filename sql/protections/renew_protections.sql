@@ -4,7 +4,8 @@
 --   call fencegate.renew_protections();
 --
 -- It tries again until the timeout while other transactions use a table. Writers queue behind each attempt:
--- see fencegate.longest_lock_wait.
+-- see fencegate.longest_lock_wait. With a timeout of zero, all tables stay locked until the caller commits,
+-- so it then leaves out the fencegate.slow_protections, which are safe.
 create or replace procedure fencegate.renew_protections(timeout interval default '10 s')
     language plpgsql
 as $$
@@ -19,9 +20,14 @@ declare
 begin
     for old in
         select distinct on (o.relation) o.*, o.relation::text as name, c.relowner::regrole as owner
-          from (select *, 'of a copy, which replicated' as kind from fencegate.copied_protections()
+          from (select *, 'of a copy, which replicated writes can get past' as kind
+                  from fencegate.copied_protections()
                 union all
-                select *, 'of an earlier version, which stale' from fencegate.outdated_protections()) o
+                select *, 'of an earlier version, which stale writes can get past'
+                  from fencegate.outdated_protections()
+                union all
+                select *, 'of an earlier version, which write many rows more slowly'
+                  from fencegate.slow_protections() where timeout > '0') o
           join pg_catalog.pg_class c on c.oid = o.relation
          order by o.relation, o.kind
     loop
@@ -47,8 +53,7 @@ begin
             perform pg_sleep(0.5);
         end loop;
         if problem is not null then
-            raise warning '% keeps the triggers % writes can get past: %. '
-                          'As %, run: call fencegate.renew_protections()',
+            raise warning '% keeps the triggers %: %. As %, run: call fencegate.renew_protections()',
                 old.name, old.kind, problem, old.owner;
         end if;
     end loop;

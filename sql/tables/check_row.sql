@@ -1,5 +1,5 @@
 -- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
--- it any more, and for the first row of each fence only: see fencegate.is_first_row. Arguments as in
+-- it any more, and for the first row of each fence only: see fencegate.row_condition. Arguments as in
 -- fencegate.check_statement.
 create or replace function fencegate.check_row() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp

@@ -5,20 +5,19 @@ create or replace function fencegate.check_write(fence text, relation oid, is_re
     language plpgsql volatile
 as $$
 declare
-    tokens text := current_setting('fencegate.token', true);
+    tokens text;
     presented text;
     reason text := 'no-fence';
     current bigint;
     -- `perform` would add its SQL to the context of the error.
     is_done boolean;
 begin
-    -- Nearly all writes have one token, and it is current.
-    if not is_report and current_setting('fencegate.arrival', true) is distinct from 'pending'
-       and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
+    if not is_report and fencegate.admits(fence, fencegate.newest_hash()) then
         return;
     elsif current_setting('fencegate.arrival', true) = 'pending' then
         is_done := fencegate.record_arrival() is null;
     end if;
+    tokens := current_setting('fencegate.token', true);
     if fencegate.is_fence_name(fence) then
         presented := fencegate.token_for(fence, tokens);
         if not is_report and fencegate.admits(fence, fencegate.token_hash(presented)) then

@@ -1,5 +1,5 @@
--- The condition of the row triggers in optional mode: returns whether fencegate.check_tokens has yet to admit
--- a token of this transaction. Its names are qualified for the same reason as in fencegate.is_first_row.
+-- Only for the triggers of 0.1.14 in optional mode, until fencegate.renew_protections has replaced them.
+-- Returns whether fencegate.admit_tokens has yet to admit a token of this transaction.
 create or replace function fencegate.has_unchecked_token() returns boolean
     language plpgsql volatile
 as $$

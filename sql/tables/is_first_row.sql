@@ -1,4 +1,4 @@
--- The condition of the row triggers: returns whether this is the first row with this key. The key is a hash
+-- Part of fencegate.row_condition: returns whether this is the first row with this key. The key is a hash
 -- of the row's fence and of fencegate.statement_seed. So fencegate.check_row runs once for each fence that
 -- a statement writes, and the other rows cost a hash and a lookup.
 --

@@ -11,4 +11,5 @@ mod protected_tables;
 mod recorded_refusals;
 mod report_mode;
 mod rows_of_statements;
+mod shortcuts;
 mod token_arrivals;

@@ -95,6 +95,12 @@ impl ProtectedTable {
         written
     }
 
+    /// The same, but `f` is not the newest token, so that no row takes the shortcut of a fence column.
+    pub(super) async fn under_older_f(&mut self, write: &str) -> Result<(), String> {
+        let newer = "select fencegate.enter('newer', fencegate.take('newer'))";
+        self.under_f("read committed", &format!("{newer}; {write}")).await
+    }
+
     /// Writes with the token of `f`, and commits.
     pub(super) async fn commit_under_f(&mut self, write: &str) {
         self.session.begin("read committed").await;
@@ -647,7 +653,7 @@ async fn broken_protections_are_listed() {
         ("alter table t rename to old; create table t (like old including all)", "public.t: another table has its name now, or it has lost its triggers"),
         ("drop table t", ""),
         ("alter table t inherit base", ""),
-        ("alter table p1 disable trigger fencegate_row_insert_0", "public.part: a trigger was dropped, disabled or replaced"),
+        ("alter table p1 disable trigger fencegate_row_insert_p172418cb", "public.part: a trigger was dropped, disabled or replaced"),
     ] {
         table.session.must("begin").await;
         table.session.must(change).await;

@@ -18,6 +18,7 @@ async fn names_are_compared_byte_by_byte() {
                 Err("ZF001".into()),
                 "{rows}"
             );
+            assert_eq!(table.under_older_f(&insert).await, Err("ZF001".into()), "{rows}");
         }
     }
 }
@@ -55,6 +56,7 @@ async fn single_row_of_another_fence_is_found() {
             Err("ZF001".into()),
             "{write}"
         );
+        assert_eq!(table.under_older_f(write).await, Err("ZF001".into()), "{write}");
     }
     if table
         .session
@@ -201,6 +203,36 @@ async fn detached_partition_stays_protected() {
     }
 }
 
+/// Postgres copies the parent's row triggers to the new partition, so their names must differ from its own.
+#[tokio::test]
+async fn protected_table_with_partitions_can_be_attached_to_another() {
+    for by in [
+        "fence => 'f'",
+        "fence_column => 'fence', operations => 'update, delete'",
+        OPTIONAL,
+    ] {
+        // The new table has the name under which the old one was protected.
+        let mut table = with(&format!(
+            "create table t (id int, fence text) partition by list (id);
+             create table leaf partition of t default; insert into t values (1, 'f');
+             select fencegate.protect('t', {by}); alter table t rename to old;
+             create table t (like old) partition by list (id); select fencegate.protect('t', {by})"
+        ))
+        .await;
+        for (change, written) in [
+            ("alter table t attach partition old default".into(), "t"),
+            (format!("select fencegate.protect('t', {by})"), "t"),
+            ("alter table t detach partition old".into(), "old"),
+        ] {
+            table.session.must(&change).await;
+            table.needs_f(&format!("update {written} set id = 2")).await;
+            table.needs_f("delete from leaf").await;
+            let broken = table.session.run("select fencegate.broken_protections()").await;
+            assert_eq!(broken, Ok(0), "{by}: {change}");
+        }
+    }
+}
+
 /// Inserts are free, so only a trigger of the table above them sees the row's new fence.
 #[tokio::test]
 async fn row_that_moves_within_a_detached_partition_needs_both_tokens() {
@@ -308,9 +340,10 @@ async fn settings_do_not_spare_a_row_its_check() {
              insert into t values (1, 'f'); select fencegate.protect('t', {by})"
         ))
         .await;
+        // While an arrival is pending, no row takes a shortcut.
         table
             .commit_under_f(
-                "update parent set id = 2;
+                "set local fencegate.arrival = pending; update parent set id = 2;
                  select set_config('fencegate.rows_' || n, current_setting('fencegate.rows_' || n, true), false)
                    from generate_series(0, 63) n",
             )

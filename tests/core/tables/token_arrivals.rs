@@ -30,6 +30,8 @@ async fn job(backend: &Backend, token: &Token) -> Session {
 async fn committed_write_to_a_table_in_any_mode_takes_a_job_off_the_list() {
     let (backend, mut session) = open().await;
     let tables = "create table enforced (); select fencegate.protect('enforced', 'enforced');
+                  create table by_row (fence text default 'by_row');
+                  select fencegate.protect('by_row', fence_column => 'fence');
                   create table reported ();
                   select fencegate.protect('reported', 'reported', mode => 'report')";
     session.must(tables).await;
@@ -37,6 +39,7 @@ async fn committed_write_to_a_table_in_any_mode_takes_a_job_off_the_list() {
         ("t", false),
         ("t", true),
         ("enforced", false),
+        ("by_row", false),
         ("reported", false),
     ] {
         let fence = if has_only_hash { "hash" } else { table };
