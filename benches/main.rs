@@ -148,6 +148,18 @@ const COMPARISONS: &[Comparison] = &[
         &[Load::Sql(bulk_update!("plain_rows"), 1)],
     ),
     row(
+        "`update` of 10,000 rows, one fence",
+        Load::Sql(bulk_update!("protected_by_one_fence"), 1),
+        "a plain table",
+        &[Load::Sql(bulk_update!("plain_rows"), 1)],
+    ),
+    row(
+        "`update` of 10,000 rows, optional mode with a token",
+        Load::Sql(bulk_update!("protected_optionally"), 1),
+        "a plain table",
+        &[Load::Sql(bulk_update!("plain_rows"), 1)],
+    ),
+    row(
         "`delete` and `insert` of 10,000 rows, a fence in each row",
         Load::Sql(bulk_replace!("protected_rows"), 1),
         "a plain table",

@@ -114,6 +114,12 @@ begin
 end;
 $$;
 select fencegate.protect('protected_rows', fence_column => 'fence'), fencegate.protect('protected_partitions', fence_column => 'fence');
+create table protected_by_one_fence (like plain_rows including all) with (fillfactor = 50);
+create table protected_optionally (like plain_rows including all) with (fillfactor = 50);
+insert into protected_by_one_fence table plain_rows;
+insert into protected_optionally table plain_rows;
+select fencegate.protect('protected_by_one_fence', fence => 'client-0'),
+       fencegate.protect('protected_optionally', mode => 'optional');
 create table protected_accounts (like pgbench_accounts including all) with (fillfactor = 90);
 insert into protected_accounts select * from pgbench_accounts;
 select fencegate.protect('protected_accounts', fence => 'client-0')";

@@ -103,20 +103,18 @@ def updates(server: CountedServer, table: str, protection: str = "") -> tuple[in
 
 def protected_tables(server: CountedServer) -> Iterator[str]:
     plain = updates(server, "unprotected")
-    without_token, _ = updates(server, "without_token", "mode => 'optional'")
+    without_token = updates(server, "without_token", "mode => 'optional'")
     server.run("select set_config('fencegate.token', fencegate.take('writer'), false)")
     # A session creates each of these settings once, during its first hundred statements.
     server.run("select set_config('fencegate.rows_' || n, '', false) from generate_series(0, 63) n")
-    enforced = {}
-    for argument, value in ("fence", "writer"), ("fence_column", "owner"):
-        enforced[argument] = protected = updates(server, argument, f"{argument} => '{value}'")
-        for size, own, other in zip(["one row", f"{BULK_ROWS:,} rows"], protected, plain, strict=True):
-            yield row(f"update of {size}, protected by `{argument}`", "a plain table", own, other)
-
-    subject = "update of one row in optional mode"
-    with_token, _ = updates(server, "with_token", "mode => 'optional'")
-    yield row(f"{subject}, with a token", "a table protected by `fence`", with_token, enforced["fence"][0])
-    yield row(f"{subject}, without a token", "a plain table", without_token, plain[0])
+    for protection, counts in [
+        ("protected by `fence`", updates(server, "fence", "fence => 'writer'")),
+        ("protected by `fence_column`", updates(server, "fence_column", "fence_column => 'owner'")),
+        ("in optional mode, with a token", updates(server, "with_token", "mode => 'optional'")),
+        ("in optional mode, without a token", without_token),
+    ]:
+        for size, own, other in zip(["one row", f"{BULK_ROWS:,} rows"], counts, plain, strict=True):
+            yield row(f"update of {size}, {protection}", "a plain table", own, other)
 
 
 def rows(servers: Servers) -> Iterator[str]:

@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[1:1] = [str(ROOT / "clients"), str(ROOT / "clients/python")]
 
 import aging  # noqa: E402
+import growth  # noqa: E402
 import instructions  # noqa: E402
 import psycopg  # noqa: E402
 import round_trips  # noqa: E402
@@ -121,6 +122,9 @@ def main() -> None:
         columns = ["instructions in the server", "compared with", "speed", "fencegate", "the other"]
         if ROWS in columns[0]:
             print_table(columns, instructions.rows(servers))
+    with Servers(on_disk=True) as servers:
+        url = start_postgres(servers, connections=100)["DATABASE_URL"]
+        print_table(growth.COLUMNS, growth.rows(url, ROWS))
     print_table(["", "median time"], old_databases())
 
 
