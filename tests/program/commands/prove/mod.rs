@@ -90,27 +90,6 @@ async fn line_of_a_function_may_end_with_a_quoted_name() {
     assert!(output.contains("PASSED"), "{output}");
 }
 
-/// In SQL_ASCII, Postgres counts bytes, so it cuts long statements and values within a character.
-#[tokio::test]
-async fn sql_ascii_has_the_verdicts_of_utf8() {
-    let (server, mut terminal) = open().await;
-    terminal.run("createdb --maintenance-db $DATABASE_URL -T template0 -l C -E SQL_ASCII ascii");
-    terminal.set_database(&server.url_of("ascii"));
-    terminal
-        .run("psql -Xq $DATABASE_URL -c 'create table account (id int primary key, balance int, note text)'");
-    let long = "€".repeat(400);
-    // SQL_ASCII also stores bytes that are not UTF-8.
-    let latin1 = "convert_from(decode('4772f6df65', 'hex'), 'SQL_ASCII')";
-    for note in [format!("'a{long}'"), format!("'ab{long}'"), latin1.into()] {
-        terminal.run(&format!(
-            r#"psql -Xq $DATABASE_URL -c 'truncate account' -c 'insert into account values (1, 100)'
-            sed "s/ where id = 1;/, note = {note} where id = 1;/" $SCRIPTS/add_ten.sql > add_ten.sql"#
-        ));
-        assert_update_is_lost(&terminal, "-- $JOB");
-        assert_nothing_is_lost(&terminal, "$JOB -v locking='for update' --single-transaction");
-    }
-}
-
 #[tokio::test]
 async fn protected_table_loses_nothing() {
     let (_server, terminal) = open().await;

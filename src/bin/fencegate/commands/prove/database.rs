@@ -19,7 +19,7 @@ use sqlx::{
 };
 use tokio::time::sleep;
 
-use super::{encoding::stray_byte_pattern, late_writes::CommittedRow, statement::WriteStatement};
+use super::{late_writes::CommittedRow, statement::WriteStatement};
 use crate::commands::protect::find_table;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,11 +62,11 @@ const TABLES_QUERY: &str = "
     select c.oid, (
         select string_agg(format(
             'create trigger fencegate_prove_stop before insert or update or delete on %s
-                 for each statement execute function pg_temp.stop_write(%L);', p.relid, $2), '')
+                 for each statement execute function pg_temp.stop_write();', p.relid), '')
           from (select c.oid::regclass union select relid from pg_partition_tree(c.oid)) p (relid)
     ) || format(
         'create trigger fencegate_prove_report after insert or update or delete on %1$s
-             for each row execute function pg_temp.report_change(%2$L, %3$L, %4$L);',
+             for each row execute function pg_temp.report_change(%2$L, %3$L);',
         c.oid::regclass,
         array(select a.attname from pg_index i join pg_attribute a on a.attrelid = c.oid and a.attnum = any (i.indkey)
                where i.indrelid = c.oid and i.indisprimary),
@@ -79,8 +79,7 @@ const TABLES_QUERY: &str = "
                      or pg_get_expr(d.adbin, c.oid) ~ 'nextval|random|uuid'
                      or (a.attname = 'id' or a.atttypid = 'uuid'::regtype)
                         and keys && '{p}' and not keys && '{f}'
-                     or a.atttypid = any ('{timestamp,timestamptz}'::regtype[]) and not keys && '{p,u}')),
-        $2
+                     or a.atttypid = any ('{timestamp,timestamptz}'::regtype[]) and not keys && '{p,u}'))
     ) as triggers
       from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.relkind in ('r', 'p') and not c.relispartition and c.relpersistence <> 't'
@@ -141,10 +140,8 @@ const ADVISORY_LOCKS_QUERY: &str = "
                          else format('(%s, %s)', classid::int, objid::int) end, pid
       from pg_locks where locktype = 'advisory' and mode = 'ExclusiveLock' and granted and pid = any ($1)";
 
-/// Makes the statement readable as `stop_write` in `triggers.sql` does.
-const WAITING_WRITE_QUERY: &str = r"
-    select l.pid, l.objid, l.objid::regclass::text,
-           coalesce(rpad(regexp_replace(a.query, $2, E'\\1', 'g'), length(a.query)), '')
+const WAITING_WRITE_QUERY: &str = "
+    select l.pid, l.objid, l.objid::regclass::text, coalesce(a.query, '')
       from pg_locks l left join pg_stat_activity a on a.pid = l.pid
      where l.locktype = 'advisory' and l.classid::int = $1 and not l.granted
        and l.database = (select d.oid from pg_database d where d.datname = current_database())
@@ -161,7 +158,6 @@ pub struct TestDatabase {
     control: PgListener,
     tables: Vec<i32>,
     columns: Arc<HashSet<String>>,
-    stray_byte_pattern: &'static str,
     /// The sessions that were there before the command first started.
     other_sessions: Vec<i32>,
 }
@@ -241,10 +237,9 @@ impl TestDatabase {
         };
         let pool = postgres::connect(url, &size)?;
         let mut triggers = postgres::acquire(&pool).await?;
-        let (name, encoding): (String, String) =
-            sqlx::query_as("select current_database()::text, getdatabaseencoding()::text")
-                .fetch_one(&mut *triggers)
-                .await?;
+        let name: String = sqlx::query_scalar("select current_database()::text")
+            .fetch_one(&mut *triggers)
+            .await?;
         let host = pool.connect_options().get_host().to_owned();
         let address = format!("{name} at {host}:{}", pool.connect_options().get_port());
         if let Some(confirmed) = confirmed_name {
@@ -284,7 +279,6 @@ impl TestDatabase {
             control,
             tables: Vec::new(),
             columns: Arc::new(columns.into_iter().collect()),
-            stray_byte_pattern: stray_byte_pattern(&encoding),
             other_sessions: Vec::new(),
         };
         database.other_sessions = database.new_sessions().await?;
@@ -299,7 +293,6 @@ impl TestDatabase {
         }
         let tables = sqlx::query(TABLES_QUERY)
             .bind(chosen)
-            .bind(self.stray_byte_pattern)
             .fetch_all(&mut *self.triggers)
             .await?;
         let address = &self.address;
@@ -368,9 +361,7 @@ impl TestDatabase {
     }
 
     async fn waiting_writes(&mut self) -> Result<Vec<WaitingWrite>, DatabaseError> {
-        let query = sqlx::query_as(WAITING_WRITE_QUERY)
-            .bind(TABLE_LOCK)
-            .bind(self.stray_byte_pattern);
+        let query = sqlx::query_as(WAITING_WRITE_QUERY).bind(TABLE_LOCK);
         let rows: Vec<(i32, Oid, String, String)> = query.fetch_all(&mut self.control).await?;
         let writes = rows
             .into_iter()

@@ -7,7 +7,6 @@ mod advice;
 mod assignment;
 mod database;
 mod duplicates;
-mod encoding;
 mod late_writes;
 mod report;
 mod statement;

@@ -3,8 +3,6 @@
 --
 -- They report with notifications, which Postgres delivers only if their transaction commits, in the order of
 -- the commits. The stopped transaction shows its state before that by advisory locks of the class 741103.
---
--- The last argument of both triggers is the pattern that `encoding.rs` describes.
 
 -- Stops a write before it reads or locks a row. The write has to pass two advisory locks: the one of its
 -- table, which `prove` holds until it has chosen a write, and the one of its session, which `prove` holds
@@ -23,7 +21,6 @@ declare
           from pg_index i where i.indrelid = tg_relid);
     -- The table and own_scans at the previous write, until the stopped transaction changes a row.
     attempt bigint[] := nullif(current_setting('fencegate_prove.attempt', true), '');
-    statement text := left(current_query(), 1000);
 begin
     if not pg_try_advisory_lock_shared(741101, table_key) then
         -- Other open sessions have not reported their reads yet, and Postgres 14 reports late.
@@ -67,13 +64,12 @@ begin
         'session', pg_backend_pid(),
         'transaction', pg_current_xact_id()::text,
         'table', root,
-        -- The padding keeps the length, which shows whether the statement is truncated.
-        'statement', rpad(regexp_replace(statement, tg_argv[0], E'\\1', 'g'), length(statement)))::text);
+        'statement', left(current_query(), 1000))::text);
     return null;
 end;
 $$;
 
--- Reports a changed row. The first arguments are the columns of the primary key, and those that the
+-- Reports a changed row. The arguments are the columns of the primary key, and those that the
 -- fingerprint leaves out.
 create function pg_temp.report_change() returns trigger
     language plpgsql set search_path = pg_catalog
@@ -125,7 +121,7 @@ begin
     if octet_length(change::text) >= 8000 then
         change := change || '{"columns": {}}';
     end if;
-    perform pg_notify('fencegate_prove_row', regexp_replace(change::text, tg_argv[2], E'\\1', 'g'));
+    perform pg_notify('fencegate_prove_row', change::text);
     return null;
 end;
 $$;
