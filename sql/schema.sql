@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 92;
+    revision constant int := 93;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -509,7 +509,7 @@ declare
           left join (values (1, 'idempotency_key', 20270101000100), (2, 'record', 20261228000101),
                             (3, 'waiter', 20261227000000), (4, 'current_token', null),
                             (5, 'ended_lease', 20261231000500), (6, 'rejection', 20261231000500),
-                            (7, 'protected_table', 20270104000000)
+                            (7, 'protected_table', 20270105000400)
                     ) t (place, name, version) on t.name = c.relname
          where c.relnamespace = 'fencegate'::regnamespace and (c.relkind = 'v' or t.name is not null)
            and c.oid::regclass::text in (select o.identity from fencegate.schema_objects() o where o.is_own)
@@ -1352,7 +1352,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 92$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 93$$;
 
 
 -- sql/arrivals/has_arrived.sql
