@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 93;
+    revision constant int := 94;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1352,7 +1352,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 93$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 94$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -8404,7 +8404,7 @@ execute $file$
 --
 --   call fencegate.uninstall();
 --
--- Each table is unprotected in a transaction of its own. To hold several tables at once would deadlock with the jobs. Each lock is awaited for
+-- Each table is unprotected in transactions of its own. To hold several tables at once would deadlock with the jobs. Each lock is awaited for
 -- less than deadlock_timeout, so that Postgres ends no job's transaction, and a table's writers queue for a moment only.
 create or replace procedure fencegate.uninstall(delete_records boolean default false)
     language plpgsql
@@ -8422,6 +8422,7 @@ declare
     lease record;
     give_up timestamptz;
     is_blocked boolean := false;
+    has_more boolean;
     -- What has lost its protection: including this transaction, and as of the last commit.
     unprotected text[];
     committed text[];
@@ -8488,9 +8489,17 @@ begin
                     perform pg_sleep(0.1);
                 end if;
                 perform set_config('lock_timeout', '400ms', true);
+                has_more := false;
                 if target is not null then
-                    perform fencegate.unprotect(target);
-                    unprotected := unprotected || target::text;
+                    -- The CLI also creates this procedure in older schemas.
+                    if to_regproc('fencegate.drop_trigger_batch') is not null then
+                        has_more := fencegate.drop_trigger_batch(target);
+                    end if;
+                    if not has_more then
+                        perform fencegate.unprotect(target);
+                    end if;
+                    unprotected := array_remove(unprotected, target::text) || target::text;
+                    give_up := clock_timestamp() + interval '30 s';
                 else
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
@@ -8523,7 +8532,7 @@ begin
             end;
             commit;
             committed := unprotected;
-            exit when not is_blocked;
+            exit when not is_blocked and not has_more;
         end loop;
     end loop;
 end;

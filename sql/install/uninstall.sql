@@ -3,7 +3,7 @@
 --
 --   call fencegate.uninstall();
 --
--- Each table is unprotected in a transaction of its own. To hold several tables at once would deadlock with the jobs. Each lock is awaited for
+-- Each table is unprotected in transactions of its own. To hold several tables at once would deadlock with the jobs. Each lock is awaited for
 -- less than deadlock_timeout, so that Postgres ends no job's transaction, and a table's writers queue for a moment only.
 create or replace procedure fencegate.uninstall(delete_records boolean default false)
     language plpgsql
@@ -21,6 +21,7 @@ declare
     lease record;
     give_up timestamptz;
     is_blocked boolean := false;
+    has_more boolean;
     -- What has lost its protection: including this transaction, and as of the last commit.
     unprotected text[];
     committed text[];
@@ -87,9 +88,17 @@ begin
                     perform pg_sleep(0.1);
                 end if;
                 perform set_config('lock_timeout', '400ms', true);
+                has_more := false;
                 if target is not null then
-                    perform fencegate.unprotect(target);
-                    unprotected := unprotected || target::text;
+                    -- The CLI also creates this procedure in older schemas.
+                    if to_regproc('fencegate.drop_trigger_batch') is not null then
+                        has_more := fencegate.drop_trigger_batch(target);
+                    end if;
+                    if not has_more then
+                        perform fencegate.unprotect(target);
+                    end if;
+                    unprotected := array_remove(unprotected, target::text) || target::text;
+                    give_up := clock_timestamp() + interval '30 s';
                 else
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
@@ -122,7 +131,7 @@ begin
             end;
             commit;
             committed := unprotected;
-            exit when not is_blocked;
+            exit when not is_blocked and not has_more;
         end loop;
     end loop;
 end;
