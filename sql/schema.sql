@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 94;
+    revision constant int := 95;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -201,8 +201,10 @@ as $$
         ('current_token', null),
         ('current_token_reserved', null),
         ('delete_idle_fences', 'idle'),
+        ('descendants', 'target'),
         ('done_for', 'fence'),
         ('drop_empty_column', 'titles,cells,index'),
+        ('drop_trigger_batch', 'target'),
         ('end_own_sessions', 'key'),
         ('end_run', 'fence,token,failed,exit_code,called_complete,end_writers'),
         ('end_run_as_owner', 'fence,token,failed,exit_code,called_complete,end_writers,left_open'),
@@ -211,6 +213,7 @@ as $$
         ('enter', 'fence,token'),
         ('enter_session', 'fence,token'),
         ('evaluated_at', ''),
+        ('examine_protections', 'tables'),
         ('exempt_table', null),
         ('exit_lock', ''),
         ('fence_nonce', 'nonce,fence'),
@@ -242,6 +245,7 @@ as $$
         ('history_report', 'fence,max_leases'),
         ('holds_lock', 'pid,key'),
         ('idempotency_key', null),
+        ('inherits_other_mode', 'relation'),
         ('inherits_trigger', 'relation,name'),
         ('is_brief', 't'),
         ('is_completed', 't'),
@@ -270,6 +274,7 @@ as $$
         ('jobs_report', 'fence,max_jobs'),
         ('jobs_without_token', ''),
         ('join_queue', 'queue,nonce,ahead,held_since,slots,number'),
+        ('keeps_protection', 'child,former'),
         ('key_text', 'value'),
         ('known_failure', 'fence,hash'),
         ('last_success', 'fence'),
@@ -285,6 +290,9 @@ as $$
         ('lift_request', null),
         ('lifted_protection', null),
         ('limit_idle_time', 'longest'),
+        ('lock_for_protection', 'target,fence,fence_column,mode,operations'),
+        ('lock_for_removal', 'tables'),
+        ('lock_tables', 'tables,modes'),
         ('lock_token', 'holder'),
         ('login_hash', ''),
         ('longest_lock_wait', ''),
@@ -304,6 +312,7 @@ as $$
         ('optional_schema', null),
         ('other_fence', 'tokens'),
         ('outdated_protections', ''),
+        ('outdated_tables', ''),
         ('overdue_report', 'fence,period'),
         ('own_triggers', 'relation'),
         ('partition_tree', 'target'),
@@ -318,6 +327,7 @@ as $$
         ('protected_schema', null),
         ('protected_table', null),
         ('protection_of', 'target'),
+        ('protection_problems', 'tables'),
         ('protections', ''),
         ('prune_history', 'fence,outcome,all_fences'),
         ('prune_rejections', 'keep'),
@@ -407,6 +417,7 @@ as $$
         ('token_lock', 'holder'),
         ('tokens_admitted_at', ''),
         ('trigger_arguments', 'fence,fence_column,mode'),
+        ('trigger_changes', 'target,fence,fence_column,mode,operations'),
         ('trigger_suffix', 'relation'),
         ('troubled_fences', null),
         ('try_enter', 'fence,token'),
@@ -1300,6 +1311,11 @@ end;
 $$;
 alter sequence fencegate.table_refusal owned by fencegate.migration.version;
 $file$)
+,(20270105000400, 'index protected tables',
+  'b936b2888cd05de9c4c795507312555154e13010c0469e3376e46338c1598daae4f1b06040aa9624fb1101ca9d241216', $file$
+-- Protecting a table looks for its row under an earlier name.
+create index if not exists protected_table_relation on fencegate.protected_table (relation);
+$file$)
 ,(20270105000500, 'drop renamed functions',
   '5000823f724a56b4dc4f73cb3f2ee963293e8f7fec1450b995ac75c04e9a3dd8f7c2a894564057c72cc20d6ff799fbc7', $file$
 -- Earlier migrations have renamed these functions instead of dropping them. The last release calls none.
@@ -1352,7 +1368,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 94$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 95$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -4540,6 +4556,113 @@ begin atomic
 end;
 $file$;
 
+-- sql/protections/protection_problems.sql
+execute $file$
+-- Returns the rows of fencegate.broken_protections for these tables.
+--
+-- Examining a table is slow, and in a large schema most tables are alike: they have the same kind of
+-- protection, and triggers that differ only in their table and its fence. So one table of each such group is
+-- examined first, and the others only if that one has a problem. A table in a partition tree, or one whose
+-- name or OID has changed, is a group by itself.
+create or replace function fencegate.protection_problems(tables oid[])
+    returns table (relation oid, protected_table text, problem text)
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+    set enable_seqscan = off set plan_cache_mode = force_generic_plan
+as $$
+declare
+    ids oid[];
+    samples oid[];
+    suspects oid[];
+begin
+    select array_agg(g.id), array_agg(g.sample) into ids, samples from (
+        select t.id, case when s.shape is null then t.id else min(t.id) over (partition by s.shape) end
+          from unnest(tables) t (id)
+          left join lateral (
+              select concat(p.mode, p.operations, p.fence_column is null, array(
+                  select (o.tgname, o.tgtype, o.tgenabled, o.tgargs = expected, array(
+                             -- The functions that the trigger calls, and the column that it reads.
+                             select case d.refobjsubid when 0 then nullif(d.refobjid, c.oid)::int8
+                                                       else d.refobjsubid - column_number end
+                               from pg_depend d where (d.classid, d.objid) = (o.tableoid, o.oid)))
+                    from pg_trigger o where o.tgrelid = c.oid and o.tgname ^@ 'fencegate_'
+                   order by o.tgname), column_number is null) collate "C"
+                from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                join fencegate.protected_table p
+                  on (p.schema_name, p.table_name, p.relation) = (n.nspname, c.relname, c.oid)
+               cross join lateral (
+                    select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode),
+                           (select a.attnum from pg_attribute a
+                             where a.attrelid = c.oid and a.attname = p.fence_column)
+                    offset 0) protection (expected, column_number)
+               where c.oid = t.id and c.relkind = 'r' and not c.relispartition
+              offset 0) s (shape) on true) g (id, sample);
+    if ids is null then
+        return;
+    end if;
+    suspects := array(
+        select g.id from unnest(ids, samples) g (id, sample)
+         where g.sample in (select e.relation from fencegate.examine_protections(samples) e));
+    if suspects <> '{}' then
+        return query select * from fencegate.examine_protections(suspects);
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/protections/broken_protections.sql
+execute $file$
+-- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
+-- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
+-- listed under its new name. A dropped one is not listed until another one has its name. A view with that
+-- name is listed if it is writable, and reads no protected table.
+--
+-- It takes no lock on protected tables, because gateways call it every minute.
+create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    select b.protected_table, b.problem from fencegate.protection_problems(array(
+        select t.tgrelid from pg_trigger t where t.tgname = 'fencegate_statement'
+        union
+        select p.relation from fencegate.protected_table p
+        union
+        select c.oid from fencegate.protected_table p
+          join pg_namespace n on n.nspname = p.schema_name
+          join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name)) b;
+end;
+$file$;
+
+-- sql/protections/condition_column.sql
+execute $file$
+-- Returns the present name of the column that the condition of a row trigger reads. It is empty if the
+-- condition reads none, and null if this transaction's snapshot is older than the trigger.
+create or replace function fencegate.condition_column(relation oid, trigger name) returns text
+    language plpgsql stable
+as $$
+declare
+    id oid;
+    parent oid;
+    number int;
+begin
+    -- Two queries cost less than a join.
+    select t.oid, t.tgparentid into id, parent
+      from pg_trigger t where t.tgrelid = relation and t.tgname = trigger;
+    if not found then
+        return null;
+    end if;
+    -- Postgres records the column only for the trigger that a partition inherits from.
+    while parent <> 0 loop
+        select t.oid, t.tgparentid, t.tgrelid into id, parent, relation
+          from pg_trigger t where t.oid = parent;
+    end loop;
+    select d.refobjsubid into number from pg_depend d
+     where d.classid = 'pg_trigger'::regclass and d.objid = id and d.refobjsubid > 0;
+    -- Not from pg_attribute, where an old snapshot shows the old name.
+    return coalesce(
+        (pg_identify_object_as_address('pg_class'::regclass, relation, number)).object_names[3], '');
+end;
+$$;
+$file$;
+
 -- sql/tables/check_row.sql
 execute $file$
 -- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
@@ -4718,9 +4841,11 @@ execute $file$
 -- Lists the tables that have fencegate's triggers, without their partitions, and the arguments of these.
 -- It reads the triggers, because fencegate.protected_table does not know detached partitions.
 -- Beside a `fence_column`, `fence` is that column's prefix.
+--
+-- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
 create or replace function fencegate.present_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable set search_path = pg_catalog, pg_temp
+    language sql stable
 begin atomic
     select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] else a.arguments[4] end,
            case a.arguments[1] when 'fence_column' then a.arguments[2]::name end, a.arguments[3],
@@ -4742,6 +4867,441 @@ begin atomic
 end;
 $file$;
 
+-- sql/protections/tables_under.sql
+execute $file$
+-- Returns the tables that a view reads, also through other views. Returns none for any other relation.
+create or replace function fencegate.tables_under(view oid) returns setof regclass
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off rows 2
+as $$
+begin
+    return query
+        with recursive used (id) as (
+            select view
+            union
+            select d.refobjid from used
+              join pg_class c on c.oid = used.id and c.relkind = 'v'
+              join pg_rewrite r on r.ev_class = c.oid
+              join pg_depend d on d.classid = r.tableoid and d.objid = r.oid and d.refclassid = c.tableoid)
+        select c.oid::regclass from pg_class c
+         where c.oid = any (array(select id from used)) and c.oid <> view and c.relkind in ('r', 'p');
+end;
+$$;
+$file$;
+
+-- sql/protections/trigger_arguments.sql
+execute $file$
+-- Returns pg_trigger.tgargs of the triggers that belong to a row of fencegate.protected_table.
+create or replace function fencegate.trigger_arguments(fence text, fence_column name, mode text) returns bytea
+    language sql stable
+    return convert_to(case when mode = 'optional' then 'any' when fence_column is null then 'fence'
+                           else 'fence_column' end, getdatabaseencoding()) || '\x00'::bytea
+        || coalesce(convert_to(case when mode = 'optional' then '' else coalesce(fence_column::text, fence) end,
+                               getdatabaseencoding()) || '\x00'::bytea, '')
+        || coalesce(convert_to(mode, getdatabaseencoding()) || '\x00'::bytea, '')
+        || coalesce(convert_to(case when mode <> 'optional' and fence_column is not null
+                                    then rtrim(fence, '/') end, getdatabaseencoding()) || '\x00'::bytea, '');
+$file$;
+
+-- sql/protections/inherits_other_mode.sql
+execute $file$
+-- Returns whether a partition belongs to a table that is protected in another mode than optional. That mode
+-- applies to the partition, even if it was in optional mode before it was attached.
+create or replace function fencegate.inherits_other_mode(relation regclass) returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+begin
+    return exists (
+        select from pg_partition_ancestors(relation) a,
+               lateral (select t.tgargs from fencegate.own_triggers(a.relid) t offset 0) t
+         where a.relid <> relation and t.tgargs <> fencegate.trigger_arguments(null, null, 'optional'));
+end;
+$$;
+$file$;
+
+-- sql/protections/protections.sql
+execute $file$
+-- Returns the rows of fencegate.protected_table as they apply now: under the present name of each table, and
+-- without dropped tables.
+--
+-- Neither a name nor an OID identifies a table. A rename changes the name, and a restore changes the OID. So
+-- a row applies to the table that has its name, and also to the one that has its OID, unless that can be a
+-- coincidence. `relation` is 0 if the table has nothing but the name of the protected one.
+--
+-- A row also stays while a view has its name. Its `relation` is then a protected table under the view, or 0.
+--
+-- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
+create or replace function fencegate.protections()
+    returns table (schema_name name, table_name name, relation oid, fence text, fence_column name, mode text,
+                   operations text[])
+    language sql stable
+begin atomic
+    with table_or_view as not materialized (
+        select c.oid as id, n.nspname, c.relname, c.relkind = 'v' as is_view, c.relispartition
+          from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         where c.relkind in ('r', 'p', 'v')
+    ), user_table as not materialized (
+        select * from table_or_view where not is_view
+    ), by_name as not materialized (
+        select u.*, p.* from fencegate.protected_table p
+          join table_or_view u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
+    ), by_oid as (
+        select u.*, p.* from fencegate.protected_table p
+          join user_table u on u.id = p.relation and (u.nspname, u.relname) <> (p.schema_name, p.table_name))
+    select distinct on (p.nspname, p.relname) p.nspname, p.relname,
+           case when p.is_view then coalesce((
+                    select u.id::oid from fencegate.tables_under(p.id) u (id), fencegate.own_triggers(u.id)
+                     order by u.id = p.relation desc, u.id limit 1), 0)
+                when t.has_triggers or p.id = p.relation then p.id else 0 end,
+           p.fence, p.fence_column, p.mode, p.operations
+      from (select *, true as has_name from by_name union all select *, false from by_oid) p
+     cross join lateral (
+          select count(*) > 0,
+                 fencegate.trigger_arguments(p.fence, p.fence_column, p.mode) = any (array_agg(o.tgargs))
+                     is true
+            from fencegate.own_triggers(p.id) o) t (has_triggers, has_arguments)
+     where p.has_name
+           and not (p.mode = 'optional' and p.relispartition and fencegate.inherits_other_mode(p.id))
+        -- A partition has the same triggers as its protected table.
+        or not exists (select from pg_partition_ancestors(p.id) a, fencegate.own_triggers(a.relid)
+                        where a.relid <> p.id)
+           and (t.has_arguments
+                -- It has lost its triggers, too. Then the old name must be free, and no table may show that
+                -- the OIDs are from before a restore.
+                or not exists (select from user_table u
+                                where (u.nspname, u.relname) = (p.schema_name, p.table_name))
+                   and not exists (select from by_name other, fencegate.own_triggers(other.id)
+                                    where other.id <> other.relation))
+     order by p.nspname, p.relname, p.has_name and p.id = p.relation desc, t.has_arguments desc,
+              p.has_name desc;
+end;
+$file$;
+
+-- sql/protections/copied_protections.sql
+execute $file$
+-- Lists the tables whose triggers let logical replication pass, with the arguments of their protection. A
+-- move to another server leaves them so: see docs/operations.md. Subscribed tables are left out.
+create or replace function fencegate.copied_protections()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    -- The stored arguments come first: a trigger that another role has replaced looks the same.
+    select p.relation, case when s.mode is null then p.fence else rtrim(s.fence, '/') end,
+           case when s.mode is null then p.fence_column else s.fence_column end,
+           coalesce(s.mode, p.mode), coalesce(s.operations, p.operations)
+      from fencegate.present_protections() p
+      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
+      left join fencegate.protections() s on (s.schema_name, s.table_name) = (n.nspname, c.relname)
+     where p.relation in (
+           select a.relid from pg_trigger t
+            cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) a (relid)
+            where t.tgname like 'fencegate\_%' and t.tgenabled = 'O')
+       and not exists (
+           select from pg_subscription_rel r
+            where r.srrelid = p.relation or pg_partition_root(r.srrelid) = pg_partition_root(p.relation));
+end;
+$file$;
+
+-- sql/protections/create_triggers.sql
+execute $file$
+-- Gives a table and its partitions the triggers of fencegate.wanted_triggers, and drops its other ones.
+create or replace function fencegate.create_triggers(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    trigger record;
+begin
+    -- Nested, because each inner query needs its extension.
+    if exists (select from pg_extension e where e.extname = 'citus') then
+        if exists (select from pg_dist_partition p where p.logicalrelid = target and p.colocationid <> 0) then
+            raise exception '% cannot be protected: Citus allows no triggers on its workers', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Guard its writers: with a client, the gateway, or fencegate.enter.';
+        end if;
+    end if;
+    if exists (select from pg_extension e where e.extname = 'timescaledb') then
+        if exists (select from timescaledb_information.hypertables h
+                    where format('%I.%I', h.hypertable_schema, h.hypertable_name) = target::text
+                      and (h.num_chunks > 0 or h.compression_enabled)) then
+            raise exception '% cannot be protected: TimescaleDB refuses the triggers once a hypertable has '
+                            'chunks or a columnstore', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Protect a hypertable while it is empty. Or guard its writers: with a client, '
+                             'the gateway, or fencegate.enter.';
+        end if;
+    end if;
+    perform fencegate.lock_for_protection(target, fence, fence_column, mode, operations);
+    if not exists (select from pg_class c where c.oid = target) then
+        raise exception 'the table cannot be protected: it has just been dropped'
+            using errcode = 'wrong_object_type', hint = 'If it was created again, protect the new one.';
+    end if;
+    for trigger in select * from fencegate.trigger_changes(target, fence, fence_column, mode, operations) loop
+        if trigger.definition is null then
+            execute format('drop trigger %I on %s', trigger.name, trigger.relation);
+        else
+            execute trigger.definition;
+            -- Also for logical replication, and whatever session_replication_role says.
+            execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
+        end if;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/protections/descendants.sql
+execute $file$
+-- Returns a table, its partitions and the tables that inherit from it, with their distance from it. It takes
+-- no lock.
+create or replace function fencegate.descendants(target regclass) returns table (relation regclass, level int)
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off rows 10
+as $$
+begin
+    return query
+        with recursive tree (id, depth) as (
+            select target::oid, 0
+            union
+            select i.inhrelid, tree.depth + 1 from tree join pg_inherits i on i.inhparent = tree.id)
+        select tree.id::regclass, max(tree.depth) from tree group by tree.id order by 2, 1;
+end;
+$$;
+$file$;
+
+-- sql/protections/drop_trigger_batch.sql
+execute $file$
+-- Drops some triggers of a table that has too many partitions or children for fencegate.unprotect. Returns
+-- false, and drops none, once that function can do the rest. Call it in one transaction after the other.
+--
+-- Postgres locks each trigger that it drops, also each inherited one, and all sessions share the room for
+-- locks. A batch takes up to half of that room, or else drops a single trigger. The partitions come first,
+-- because the triggers that they inherit go on checking their rows.
+create or replace function fencegate.drop_trigger_batch(target regclass) returns boolean
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set jit = off
+as $$
+declare
+    max_locks constant int :=
+        current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int / 2;
+    tables regclass[];
+    statements text[];
+    statement text;
+begin
+    -- fencegate.unprotect rejects these before it has changed anything.
+    if exists (select from fencegate.descendants(target) d join pg_class c on c.oid = d.relation
+                where c.oid = target and c.relispartition or not pg_has_role(c.relowner, 'usage')) then
+        return false;
+    end if;
+    with trigger as (
+        select t.tgrelid::regclass as relation, t.tgname as name,
+               row_number() over in_order as position, sum(cost.locks) over in_order as locks,
+               sum(cost.locks) over () as all_locks
+          from fencegate.descendants(target) d
+         cross join lateral (
+              -- One for the trigger and one for its table, also on each partition.
+              select 2 * greatest(count(*), 1) from fencegate.partition_tree(d.relation)) cost (locks)
+         cross join lateral (select * from fencegate.own_triggers(d.relation) offset 0) t
+        window in_order as (order by d.level desc, t.tgrelid, t.tgname = 'fencegate_statement', t.tgname))
+    select array_agg(distinct t.relation),
+           array_agg(format('drop trigger if exists %I on %s', t.name, t.relation))
+      into tables, statements
+      from trigger t where t.all_locks > max_locks and (t.locks <= max_locks or t.position = 1);
+    if statements is null then
+        return false;
+    end if;
+    perform fencegate.lock_for_removal(tables);
+    foreach statement in array statements loop
+        execute statement;
+    end loop;
+    return true;
+end;
+$$;
+$file$;
+
+-- sql/protections/examine_protections.sql
+execute $file$
+-- Decides which of these tables fencegate.broken_protections lists, and reads nothing about other tables.
+-- Each `offset 0` makes Postgres look one table up, where it would otherwise read a whole catalog.
+--
+-- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
+create or replace function fencegate.examine_protections(tables oid[])
+    returns table (relation oid, protected_table text, problem text)
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
+as $$
+begin
+    return query
+    with examined as (
+             select c.oid, c.relkind, n.nspname, c.relname
+               from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = any (tables)),
+         outdated as (
+             select o.relation from examined c,
+                    lateral (select o.relation from fencegate.outdated_tables() o
+                              where o.relation = c.oid offset 0) o),
+         stored as (
+             select c.oid, c.relkind, p.* from examined c,
+                    lateral (select * from fencegate.protections() p
+                              where (p.schema_name, p.table_name) = (c.nspname, c.relname) offset 0) p),
+         present as (
+             select p.* from examined c,
+                    lateral (select p.relation, p.fence_column from fencegate.present_protections() p
+                              where p.relation = c.oid offset 0) p),
+         -- The row triggers are dropped together with the fence column.
+         without_column as (
+             select p.relation, p.fence_column from present p
+              where p.fence_column is not null and not fencegate.is_fence_column(p.relation, p.fence_column)
+                and not exists (select from fencegate.own_triggers(p.relation) t
+                                 where t.tgname like 'fencegate\_row\_%'))
+    select o.relation::oid, o.relation::text,
+           'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
+      from outdated o
+    union all
+    select w.relation::oid, w.relation::text,
+           format('its fence column %I is gone, so add it again or protect the table by another column',
+                  w.fence_column)
+      from without_column w
+    union all
+    select p.relation::oid, p.relation::text,
+           case when r.is_renamed
+                then 'its fence column was renamed, and another has its name, so all writes are refused'
+                else 'a trigger was dropped, disabled or replaced' end
+      from present p
+     cross join lateral (
+          select bool_or(fencegate.condition_column(p.relation, t.tgname) not in ('', p.fence_column))
+                     filter (where p.fence_column is not null and t.tgqual is not null)
+                     and fencegate.is_fence_column(p.relation, p.fence_column),
+                 bool_or(t.tgenabled <> 'A')
+            from fencegate.own_triggers(p.relation) t) r (is_renamed, is_disabled)
+     -- The last part knows no detached partitions.
+     where r.is_renamed or r.is_disabled and p.relation not in (select s.oid from stored s)
+    union all
+    select p.oid, format('%I.%I', p.schema_name, p.table_name),
+           -- A restore changes the OID, too.
+           case when p.relkind = 'v' then 'a view has its name now, and no table under the view is protected'
+                when p.oid <> p.relation then 'another table has its name now, or it has lost its triggers'
+                else 'a trigger was dropped, disabled or replaced' end
+      from stored p
+     cross join lateral (
+          -- As in pg_trigger.tgargs and tgtype. The offset has them computed once, and not for each trigger.
+          select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode),
+                 4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
+                     + 16 * ('update' = any (p.operations))::int
+          offset 0
+      ) as expected (arguments, events)
+     where p.oid not in (select o.relation from outdated o union all select w.relation from without_column w)
+       and case when p.relkind <> 'v' then true
+                when p.relation = 0 then pg_relation_is_updatable(p.oid, true) <> 0 end
+       and (exists (
+                select from fencegate.wanted_triggers(p.oid, p.fence, p.fence_column, p.mode, p.operations) w
+                 where w.relation = p.oid and not exists (
+                     select from fencegate.own_triggers(p.oid) t
+                      where t.tgname = w.name and t.tgargs = expected.arguments
+                        and (t.tgname <> 'fencegate_statement'
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence is not null
+                                                                       and p.fence_column is null)::int)))
+            or exists (
+                select from unnest(p.oid || case when p.relkind = 'p' then array(
+                                select part.relid::oid from fencegate.partition_tree(p.oid) part) end) id,
+                       lateral (select from pg_trigger t
+                                 where t.tgrelid = id and t.tgname like 'fencegate\_%' and t.tgenabled <> 'A'
+                                offset 0) t));
+end;
+$$;
+$file$;
+
+-- sql/protections/follow_tables.sql
+execute $file$
+-- Stores the present names and OIDs of the protected tables in fencegate.protected_table, and deletes the rows
+-- of dropped tables. It writes only the rows that change.
+create or replace function fencegate.follow_tables() returns void
+    language sql volatile set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    with present as (select * from fencegate.protections()),
+         deleted as (
+             delete from fencegate.protected_table p
+              where (p.schema_name, p.table_name) not in (select schema_name, table_name from present))
+    insert into fencegate.protected_table
+           (schema_name, table_name, relation, fence, fence_column, mode, operations)
+    select * from present
+    except
+    select p.schema_name, p.table_name, p.relation, p.fence, p.fence_column, p.mode, p.operations
+      from fencegate.protected_table p
+    on conflict (schema_name, table_name) do update
+       set (relation, fence, fence_column, mode, operations)
+         = (excluded.relation, excluded.fence, excluded.fence_column, excluded.mode, excluded.operations);
+end;
+$file$;
+
+-- sql/protections/has_optional_tables.sql
+execute $file$
+-- Returns whether a table is in optional mode or has lost that mode, or a schema's future tables get it.
+create or replace function fencegate.has_optional_tables() returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    if exists (select from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name)
+       or exists (select from pg_trigger t
+                   where t.tgargs = (select fencegate.trigger_arguments(null, null, 'optional'))) then
+        return true;
+    -- The next query takes long to plan.
+    elsif not exists (select from fencegate.protected_table p where p.mode = 'optional') then
+        return false;
+    end if;
+    return exists (select from fencegate.protections() p where p.mode = 'optional');
+end;
+$$;
+$file$;
+
+-- sql/protections/has_slow_triggers.sql
+execute $file$
+-- Returns whether a table in this mode has row triggers without the shortcut of fencegate.row_condition, as
+-- until 0.1.14. They are safe, but check each row of a statement.
+create or replace function fencegate.has_slow_triggers(relation regclass, mode text) returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+begin
+    return mode = 'enforce' and exists (
+        select from fencegate.own_triggers(relation) t
+         where t.tgname like 'fencegate\_row\_%' and not exists (
+             select from pg_depend d join pg_proc f on f.oid = d.refobjid
+              where d.classid = 'pg_trigger'::regclass and d.objid = t.oid
+                and d.refclassid = 'pg_proc'::regclass and f.proname in ('admitted_at', 'admitted_value')
+             offset 0));
+end;
+$$;
+$file$;
+
+-- sql/protections/inherits_trigger.sql
+execute $file$
+-- Returns whether a partition has inherited a trigger that does the work of its own one with this name. It is
+-- declared immutable for the same reason as fencegate.statement_seed.
+create or replace function fencegate.inherits_trigger(relation regclass, name name) returns boolean
+    language plpgsql immutable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
+as $$
+begin
+    return exists (
+        select from pg_trigger own join pg_trigger t using (tgrelid, tgfoid, tgtype, tgargs)
+         where own.tgrelid = relation and own.tgname = name and t.tgparentid <> 0 and t.tgenabled = 'A'
+           -- An old snapshot still shows the triggers that went when the partition was detached.
+           and pg_describe_object(t.tableoid, t.oid, 0) is not null);
+end;
+$$;
+$file$;
+
+-- sql/protections/is_exempt.sql
+execute $file$
+-- Returns whether a table without triggers is left unprotected on purpose, by its own name or that of a
+-- parent.
+create or replace function fencegate.is_exempt(relation regclass) returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+begin
+    return not exists (select from fencegate.own_triggers(relation)) and exists (
+        select from fencegate.ancestors(relation) a
+          join pg_class c on c.oid = a join pg_namespace n on n.oid = c.relnamespace
+          join fencegate.exempt_table e on (e.schema_name, e.table_name) = (n.nspname, c.relname));
+end;
+$$;
+$file$;
+
 -- sql/protections/is_fence_column.sql
 execute $file$
 -- Returns whether a column of a table can name the fence of each row. Triggers do not see virtual generated columns.
@@ -4753,6 +5313,183 @@ begin
         select from pg_attribute a
          where a.attrelid = relation and a.attname = name and a.attnum > 0 and not a.attisdropped and a.attgenerated <> 'v'
            and a.atttypid in ('text'::regtype, 'varchar'::regtype, 'uuid'::regtype, 'int2'::regtype, 'int4'::regtype, 'int8'::regtype));
+end;
+$$;
+$file$;
+
+-- sql/protections/keeps_protection.sql
+execute $file$
+-- Returns whether a child table stays as it is when its parent gets optional mode. That mode replaces only
+-- what the parent has passed on: triggers with the parent's `former` arguments.
+create or replace function fencegate.keeps_protection(child regclass, former bytea) returns boolean
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+begin
+    return ((fencegate.protection_of(child)).arguments <> coalesce(former, '')) is true
+        or fencegate.is_exempt(child);
+end;
+$$;
+$file$;
+
+-- sql/protections/lift_protection.sql
+execute $file$
+-- Lets this transaction write to a protected table without a token, and also to its partitions and the tables
+-- that inherit from it. For their owner. It takes no lock on them, and other transactions are still checked.
+--
+--   begin; select fencegate.lift_protection('invoice', 'undo a double payment'); update invoice ...; commit;
+create or replace function fencegate.lift_protection(target regclass, reason text default null) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+begin
+    if not exists (select from pg_class c where c.oid = target and c.relkind in ('r', 'p', 'f')) then
+        raise exception 'cannot lift the protection of %: it is not a table', coalesce(target::text, 'null')
+            using errcode = 'wrong_object_type', hint = 'For a view, name the tables under it.';
+    end if;
+    with recursive tree (id) as (
+        select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
+    insert into fencegate.lift_request (relation, table_name, reason)
+    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity,
+           fencegate.shorten(reason, 1000)
+      from tree
+    on conflict do nothing;
+exception when with_check_option_violation then
+    raise exception 'cannot lift the protection of %: the role % must own the table and all its partitions',
+        target, current_user
+        using errcode = 'insufficient_privilege', hint = 'Connect as the owner, or acquire the fence.';
+end;
+$$;
+$file$;
+
+if is_upgrade or to_regclass('fencegate.lift_request') is null then
+-- sql/protections/lift_request.sql
+execute $file$
+-- The only way for other roles to insert into fencegate.lifted_protection. The check option admits only the
+-- table's owner. A `security definer` function could not check that, because it sees only `session_user`,
+-- and another role's code can run in the owner's session, for example to refresh a materialized view.
+create or replace view fencegate.lift_request as
+    select l.relation, l.table_name, l.reason from fencegate.lifted_protection l
+     where exists (select from pg_class c where c.oid = l.relation and pg_has_role(c.relowner, 'usage'))
+       -- An old snapshot may show a former owner. This function reads the present state.
+       and has_table_privilege(l.relation, 'trigger with grant option')
+       and l.table_name = (pg_identify_object('pg_class'::regclass, l.relation, 0)).identity
+    with check option;
+$file$;
+end if;
+
+-- sql/protections/lock_for_protection.sql
+execute $file$
+-- Takes all locks that fencegate.protect needs with these arguments, in one call of fencegate.lock_tables.
+--
+-- Creating a trigger blocks the writers of a table and of its partitions, and dropping one also blocks the
+-- readers. If the target itself does not change, its lock only keeps its partitions and its protection as
+-- they are.
+create or replace function fencegate.lock_for_protection(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
+    set enable_seqscan = off set jit = off
+as $$
+begin
+    perform fencegate.lock_tables(array_agg(l.id order by l.id <> target, l.id),
+                                  array_agg(l.mode order by l.id <> target, l.id))
+       from (with recursive family (id) as (
+                 select target
+                 union
+                 select i.inhrelid::regclass from family f join pg_inherits i on i.inhparent = f.id
+                  where case when (select c.relispartition from pg_class c where c.oid = i.inhrelid) then false
+                             when mode <> 'optional' then true
+                             else not fencegate.keeps_protection(
+                                 i.inhrelid, (fencegate.protection_of(f.id)).arguments) end
+             ), changed (id, drops) as (
+                 select c.relation, bool_or(c.definition is null)
+                   from family f, fencegate.trigger_changes(f.id, fence, fence_column, mode, operations) c
+                  group by c.relation
+             ), needed (id, drops) as (
+                 select target, null::boolean
+                 union all
+                 select c.id, c.drops from changed c
+                 union all
+                 select p.relid, c.drops from changed c, fencegate.partition_tree(c.id) p)
+             select n.id, case bool_or(n.drops) when true then 'access exclusive'
+                                                when false then 'share row exclusive'
+                                                else 'share update exclusive' end
+               from needed n group by n.id) l (id, mode);
+end;
+$$;
+$file$;
+
+-- sql/protections/lock_for_removal.sql
+execute $file$
+-- Takes the locks for dropping triggers of these tables, and so the triggers that their partitions inherit.
+create or replace function fencegate.lock_for_removal(tables regclass[]) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    perform fencegate.lock_tables(array_agg(part.id order by t.position, part.level),
+                                  array_agg('access exclusive'::text))
+       from unnest(tables) with ordinality t (id, position),
+            lateral (select t.id, 0 union select * from fencegate.partition_tree(t.id)) part (id, level);
+end;
+$$;
+$file$;
+
+-- sql/protections/lock_tables.sql
+execute $file$
+-- Locks several tables, each in its mode, or none of them. lock_timeout is one deadline for all.
+--
+-- To hold one table while waiting for another can deadlock with a writer, and Postgres would abort that
+-- writer once it has waited for deadlock_timeout. So only the first lock of an attempt is awaited for longer
+-- than a part of that time. If a later table is busy, the attempt releases its locks, and the next one begins
+-- with that table.
+--
+-- It skips dropped tables. It also skips those that `lock table` would reject, so that the statement which
+-- changes them takes their lock, or has the better error.
+create or replace function fencegate.lock_tables(tables regclass[], modes text[]) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    timeout constant text := current_setting('lock_timeout');
+    -- Null if there is no timeout.
+    give_up constant timestamptz := clock_timestamp() + nullif(timeout::interval, '0');
+    patience constant interval := 0.4 * least(current_setting('deadlock_timeout')::interval, '1 s');
+    attempt_end timestamptz;
+    deadline timestamptz;
+    wait_ms bigint;
+    busy regclass;
+    target regclass;
+    mode text;
+begin
+    loop
+        attempt_end := least(give_up, clock_timestamp() + patience);
+        deadline := give_up;
+        begin
+            for target, mode in
+                select t.id, t.mode from unnest(tables, modes) with ordinality t (id, mode, position)
+                 where (select c.relkind in ('r', 'p') from pg_class c where c.oid = t.id)
+                 order by t.id is distinct from busy, t.position
+            loop
+                continue when has_table_privilege(target, 'update, delete, truncate') is not true;
+                wait_ms := ceil(extract(epoch from deadline - clock_timestamp()) * 1000);
+                perform set_config('lock_timeout', greatest(wait_ms, 0)::text, true);
+                execute format('lock table only %s in %s mode %s', target, mode,
+                               case when wait_ms <= 0 then 'nowait' end);
+                deadline := attempt_end;
+            end loop;
+            perform set_config('lock_timeout', timeout, true);
+            return;
+        exception
+            when lock_not_available then
+                if clock_timestamp() >= give_up then
+                    raise;
+                end if;
+                busy := target;
+                -- The writers that have queued catch up.
+                perform pg_sleep_for(patience / 4);
+            when undefined_table or invalid_schema_name then
+                -- It was dropped or renamed during the wait.
+                null;
+        end;
+    end loop;
 end;
 $$;
 $file$;
@@ -4876,8 +5613,19 @@ execute $file$
 -- Lists the tables that have the triggers of an earlier version, with the arguments of their protection.
 create or replace function fencegate.outdated_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    return query select * from fencegate.outdated_tables();
+end;
+$$;
+
+-- The query of fencegate.outdated_protections. It has no `set` clause, so that Postgres inlines it, and reads
+-- the triggers of only the wanted table.
+create or replace function fencegate.outdated_tables()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable
+as $$
     select p.* from fencegate.present_protections() p
      where not exists (select from fencegate.own_triggers(p.relation) t
                         where t.tgname like 'fencegate\_row\_%')
@@ -4903,99 +5651,45 @@ begin atomic
                select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
                 where t.tgtype & e.bit > 0)) statement (operations)
      where p.mode = 'optional' and t.tgname = 'fencegate_statement' and statement.operations <> '{}';
-end;
-$file$;
-
--- sql/protections/tables_under.sql
-execute $file$
--- Returns the tables that a view reads, also through other views. Returns none for any other relation.
-create or replace function fencegate.tables_under(view oid) returns setof regclass
-    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off rows 2
-as $$
-begin
-    return query
-        with recursive used (id) as (
-            select view
-            union
-            select d.refobjid from used
-              join pg_class c on c.oid = used.id and c.relkind = 'v'
-              join pg_rewrite r on r.ev_class = c.oid
-              join pg_depend d on d.classid = r.tableoid and d.objid = r.oid and d.refclassid = c.tableoid)
-        select c.oid::regclass from pg_class c
-         where c.oid = any (array(select id from used)) and c.oid <> view and c.relkind in ('r', 'p');
-end;
 $$;
 $file$;
 
--- sql/protections/trigger_arguments.sql
+-- sql/protections/unprotect.sql
 execute $file$
--- Returns pg_trigger.tgargs of the triggers that belong to a row of fencegate.protected_table.
-create or replace function fencegate.trigger_arguments(fence text, fence_column name, mode text) returns bytea
-    language sql stable
-begin atomic
-    select string_agg(convert_to(a.argument, current_setting('server_encoding')) || '\x00', '' order by a.n)
-      from unnest(case when mode = 'optional' then array['any', '', mode]
-                       when fence_column is null then array['fence', fence, mode]
-                       else array['fence_column', fence_column::text, mode, rtrim(fence, '/')] end)
-           with ordinality a (argument, n);
+-- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
+-- A table in optional mode, or in a schema of `protect --all-tables`, stays unprotected until
+-- fencegate.protect.
+--
+-- For thousands of partitions, one transaction may lack room for the locks: see fencegate.drop_trigger_batch.
+create or replace function fencegate.unprotect(target regclass) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+declare
+    part regclass;
+    trigger name;
+begin
+    if exists (select from pg_class c where c.oid = target and c.relispartition) then
+        raise exception '% is a partition', target
+            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
+    end if;
+    perform fencegate.remember_exemption(n.nspname, c.relname)
+       from pg_class c join pg_namespace n on n.oid = c.relnamespace
+      where c.oid = target and c.relkind in ('r', 'p') and pg_has_role(c.relowner, 'usage')
+        and (n.nspname in (select s.name from fencegate.optional_schema s)
+             or (fencegate.protection_of(target)).is_optional);
+    perform fencegate.lock_for_removal(array(
+        select d.relation from fencegate.descendants(target) d
+         where exists (select from fencegate.own_triggers(d.relation))
+           and (select pg_has_role(c.relowner, 'usage') from pg_class c where c.oid = d.relation)
+         order by d.level));
+    for part in select d.relation from fencegate.descendants(target) d loop
+        for trigger in select t.tgname from fencegate.own_triggers(part) t loop
+            execute format('drop trigger %I on %s', trigger, part);
+        end loop;
+        perform fencegate.remember_protection(part, null, null, null, null);
+    end loop;
 end;
-$file$;
-
--- sql/protections/protections.sql
-execute $file$
--- Returns the rows of fencegate.protected_table as they apply now: under the present name of each table, and
--- without dropped tables.
---
--- Neither a name nor an OID identifies a table. A rename changes the name, and a restore changes the OID. So
--- a row applies to the table that has its name, and also to the one that has its OID, unless that can be a
--- coincidence. `relation` is 0 if the table has nothing but the name of the protected one.
---
--- A row also stays while a view has its name. Its `relation` is then a protected table under the view, or 0.
---
--- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
-create or replace function fencegate.protections()
-    returns table (schema_name name, table_name name, relation oid, fence text, fence_column name, mode text,
-                   operations text[])
-    language sql stable
-begin atomic
-    with table_or_view as not materialized (
-        select c.oid as id, n.nspname, c.relname, c.relkind = 'v' as is_view
-          from pg_class c join pg_namespace n on n.oid = c.relnamespace
-         where c.relkind in ('r', 'p', 'v')
-    ), user_table as not materialized (
-        select * from table_or_view where not is_view
-    ), by_name as not materialized (
-        select u.*, p.* from fencegate.protected_table p
-          join table_or_view u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
-    ), by_oid as (
-        select u.*, p.* from fencegate.protected_table p
-          join user_table u on u.id = p.relation and (u.nspname, u.relname) <> (p.schema_name, p.table_name))
-    select distinct on (p.nspname, p.relname) p.nspname, p.relname,
-           case when p.is_view then coalesce((
-                    select u.id::oid from fencegate.tables_under(p.id) u (id), fencegate.own_triggers(u.id)
-                     order by u.id = p.relation desc, u.id limit 1), 0)
-                when t.has_triggers or p.id = p.relation then p.id else 0 end,
-           p.fence, p.fence_column, p.mode, p.operations
-      from (select *, true as has_name from by_name union all select *, false from by_oid) p
-     cross join lateral (
-          select count(*) > 0,
-                 fencegate.trigger_arguments(p.fence, p.fence_column, p.mode) = any (array_agg(o.tgargs))
-                     is true
-            from fencegate.own_triggers(p.id) o) t (has_triggers, has_arguments)
-     where p.has_name
-        -- A partition has the same triggers as its protected table.
-        or not exists (select from pg_partition_ancestors(p.id) a, fencegate.own_triggers(a.relid)
-                        where a.relid <> p.id)
-           and (t.has_arguments
-                -- It has lost its triggers, too. Then the old name must be free, and no table may show that
-                -- the OIDs are from before a restore.
-                or not exists (select from user_table u
-                                where (u.nspname, u.relname) = (p.schema_name, p.table_name))
-                   and not exists (select from by_name other, fencegate.own_triggers(other.id)
-                                    where other.id <> other.relation))
-     order by p.nspname, p.relname, p.has_name and p.id = p.relation desc, t.has_arguments desc,
-              p.has_name desc;
-end;
+$$;
 $file$;
 
 -- sql/protections/renew_protections.sql
@@ -5063,367 +5757,6 @@ end;
 $$;
 $file$;
 
--- sql/protections/condition_column.sql
-execute $file$
--- Returns the present name of the column that the condition of a row trigger reads. It is empty if the
--- condition reads none, and null if this transaction's snapshot is older than the trigger.
-create or replace function fencegate.condition_column(relation oid, trigger name) returns text
-    language plpgsql stable
-as $$
-declare
-    id oid;
-    parent oid;
-    number int;
-begin
-    -- Two queries cost less than a join.
-    select t.oid, t.tgparentid into id, parent
-      from pg_trigger t where t.tgrelid = relation and t.tgname = trigger;
-    if not found then
-        return null;
-    end if;
-    -- Postgres records the column only for the trigger that a partition inherits from.
-    while parent <> 0 loop
-        select t.oid, t.tgparentid, t.tgrelid into id, parent, relation
-          from pg_trigger t where t.oid = parent;
-    end loop;
-    select d.refobjsubid into number from pg_depend d
-     where d.classid = 'pg_trigger'::regclass and d.objid = id and d.refobjsubid > 0;
-    -- Not from pg_attribute, where an old snapshot shows the old name.
-    return coalesce(
-        (pg_identify_object_as_address('pg_class'::regclass, relation, number)).object_names[3], '');
-end;
-$$;
-$file$;
-
--- sql/protections/broken_protections.sql
-execute $file$
--- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
--- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
--- listed under its new name. A dropped one is not listed until another one has its name. A view with that
--- name is listed if it is writable, and reads no protected table.
---
--- It takes no lock on protected tables, because gateways call it every minute.
---
--- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
-create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
-    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
-    with outdated as (select o.relation from fencegate.outdated_protections() o),
-         stored as (select * from fencegate.protections()),
-         present as (select * from fencegate.present_protections()),
-         -- The row triggers are dropped together with the fence column.
-         without_column as (
-             select p.relation, p.fence_column from present p
-              where p.fence_column is not null and not fencegate.is_fence_column(p.relation, p.fence_column)
-                and not exists (select from fencegate.own_triggers(p.relation) t
-                                 where t.tgname like 'fencegate\_row\_%'))
-    select o.relation::text,
-           'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
-      from outdated o
-    union all
-    select w.relation::text,
-           format('its fence column %I is gone, so add it again or protect the table by another column',
-                  w.fence_column)
-      from without_column w
-    union all
-    select p.relation::text,
-           case when r.is_renamed
-                then 'its fence column was renamed, and another has its name, so all writes are refused'
-                else 'a trigger was dropped, disabled or replaced' end
-      from present p
-      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
-     cross join lateral (
-          select bool_or(fencegate.condition_column(p.relation, t.tgname) not in ('', p.fence_column))
-                     filter (where p.fence_column is not null and t.tgqual is not null)
-                     and fencegate.is_fence_column(p.relation, p.fence_column),
-                 bool_or(t.tgenabled <> 'A')
-            from fencegate.own_triggers(p.relation) t) r (is_renamed, is_disabled)
-     -- The last part knows no detached partitions.
-     where r.is_renamed or r.is_disabled and not exists (
-               select from stored s where (s.schema_name, s.table_name) = (n.nspname, c.relname))
-    union all
-    select format('%I.%I', p.schema_name, p.table_name),
-           -- A restore changes the OID, too.
-           case when c.relkind = 'v' then 'a view has its name now, and no table under the view is protected'
-                when c.oid <> p.relation then 'another table has its name now, or it has lost its triggers'
-                else 'a trigger was dropped, disabled or replaced' end
-      from stored p
-      join pg_namespace n on n.nspname = p.schema_name
-      join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
-     cross join lateral (
-          -- As in pg_trigger.tgargs and tgtype. The offset has them computed once, and not for each trigger.
-          select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode),
-                 4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
-                     + 16 * ('update' = any (p.operations))::int
-          offset 0
-      ) as expected (arguments, events)
-     where c.oid not in (select o.relation from outdated o union all select w.relation from without_column w)
-       and case when c.relkind <> 'v' then true
-                when p.relation = 0 then pg_relation_is_updatable(c.oid, true) <> 0 end
-       and (exists (
-                select from fencegate.wanted_triggers(c.oid, p.fence, p.fence_column, p.mode, p.operations) w
-                 where w.relation = c.oid and not exists (
-                     select from fencegate.own_triggers(c.oid) t
-                      where t.tgname = w.name and t.tgargs = expected.arguments
-                        and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + expected.events * (p.fence is not null
-                                                                       and p.fence_column is null)::int)))
-            or c.oid in (
-                select part.id from pg_trigger t
-                 cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) part (id)
-                 where t.tgname like 'fencegate\_%' and t.tgenabled <> 'A'));
-end;
-$file$;
-
--- sql/protections/copied_protections.sql
-execute $file$
--- Lists the tables whose triggers let logical replication pass, with the arguments of their protection. A
--- move to another server leaves them so: see docs/operations.md. Subscribed tables are left out.
-create or replace function fencegate.copied_protections()
-    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable security definer set search_path = pg_catalog, pg_temp
-begin atomic
-    -- The stored arguments come first: a trigger that another role has replaced looks the same.
-    select p.relation, case when s.mode is null then p.fence else rtrim(s.fence, '/') end,
-           case when s.mode is null then p.fence_column else s.fence_column end,
-           coalesce(s.mode, p.mode), coalesce(s.operations, p.operations)
-      from fencegate.present_protections() p
-      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
-      left join fencegate.protections() s on (s.schema_name, s.table_name) = (n.nspname, c.relname)
-     where p.relation in (
-           select a.relid from pg_trigger t
-            cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) a (relid)
-            where t.tgname like 'fencegate\_%' and t.tgenabled = 'O')
-       and not exists (
-           select from pg_subscription_rel r
-            where r.srrelid = p.relation or pg_partition_root(r.srrelid) = pg_partition_root(p.relation));
-end;
-$file$;
-
--- sql/protections/create_triggers.sql
-execute $file$
--- Gives a table and its partitions the triggers of fencegate.wanted_triggers, and drops its other ones.
-create or replace function fencegate.create_triggers(
-    target regclass, fence text, fence_column name, mode text, operations text[]
-) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
-as $$
-declare
-    trigger record;
-begin
-    -- Nested, because each inner query needs its extension.
-    if exists (select from pg_extension e where e.extname = 'citus') then
-        if exists (select from pg_dist_partition p where p.logicalrelid = target and p.colocationid <> 0) then
-            raise exception '% cannot be protected: Citus allows no triggers on its workers', target
-                using errcode = 'wrong_object_type',
-                      hint = 'Guard its writers: with a client, the gateway, or fencegate.enter.';
-        end if;
-    end if;
-    if exists (select from pg_extension e where e.extname = 'timescaledb') then
-        if exists (select from timescaledb_information.hypertables h
-                    where format('%I.%I', h.hypertable_schema, h.hypertable_name) = target::text
-                      and (h.num_chunks > 0 or h.compression_enabled)) then
-            raise exception '% cannot be protected: TimescaleDB refuses the triggers once a hypertable has '
-                            'chunks or a columnstore', target
-                using errcode = 'wrong_object_type',
-                      hint = 'Protect a hypertable while it is empty. Or guard its writers: with a client, '
-                             'the gateway, or fencegate.enter.';
-        end if;
-    end if;
-    for trigger in
-        select t.tgrelid::regclass as relation, t.tgname as name
-          from (select target union select p.relid from pg_partition_tree(target) p) part (relation)
-         cross join fencegate.own_triggers(part.relation) t
-        except
-        select w.relation, w.name from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) w
-    loop
-        execute format('drop trigger %I on %s', trigger.name, trigger.relation);
-    end loop;
-    for trigger in select * from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) loop
-        execute trigger.definition;
-        -- Also for logical replication, and whatever session_replication_role says.
-        execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/protections/follow_tables.sql
-execute $file$
--- Stores the present names and OIDs of the protected tables in fencegate.protected_table, and deletes the rows
--- of dropped tables. It writes only the rows that change.
-create or replace function fencegate.follow_tables() returns void
-    language sql volatile set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
-    with present as (select * from fencegate.protections()),
-         deleted as (
-             delete from fencegate.protected_table p
-              where (p.schema_name, p.table_name) not in (select schema_name, table_name from present))
-    insert into fencegate.protected_table
-           (schema_name, table_name, relation, fence, fence_column, mode, operations)
-    select * from present
-    except
-    select p.schema_name, p.table_name, p.relation, p.fence, p.fence_column, p.mode, p.operations
-      from fencegate.protected_table p
-    on conflict (schema_name, table_name) do update
-       set (relation, fence, fence_column, mode, operations)
-         = (excluded.relation, excluded.fence, excluded.fence_column, excluded.mode, excluded.operations);
-end;
-$file$;
-
--- sql/protections/has_optional_tables.sql
-execute $file$
--- Returns whether a table is in optional mode or has lost that mode, or a schema's future tables get it.
-create or replace function fencegate.has_optional_tables() returns boolean
-    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
-as $$
-begin
-    if exists (select from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name)
-       or exists (select from pg_trigger t
-                   where t.tgargs = (select fencegate.trigger_arguments(null, null, 'optional'))) then
-        return true;
-    -- The next query takes long to plan.
-    elsif not exists (select from fencegate.protected_table p where p.mode = 'optional') then
-        return false;
-    end if;
-    return exists (select from fencegate.protections() p where p.mode = 'optional');
-end;
-$$;
-$file$;
-
--- sql/protections/has_slow_triggers.sql
-execute $file$
--- Returns whether a table in this mode has row triggers without the shortcut of fencegate.row_condition, as
--- until 0.1.14. They are safe, but check each row of a statement.
-create or replace function fencegate.has_slow_triggers(relation regclass, mode text) returns boolean
-    language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
-as $$
-begin
-    return mode = 'enforce' and exists (
-        select from fencegate.own_triggers(relation) t
-         where t.tgname like 'fencegate\_row\_%' and not exists (
-             select from pg_depend d join pg_proc f on f.oid = d.refobjid
-              where d.classid = 'pg_trigger'::regclass and d.objid = t.oid
-                and d.refclassid = 'pg_proc'::regclass and f.proname in ('admitted_at', 'admitted_value')
-             offset 0));
-end;
-$$;
-$file$;
-
--- sql/protections/inherits_trigger.sql
-execute $file$
--- Returns whether a partition has inherited a trigger that does the work of its own one with this name. It is
--- declared immutable for the same reason as fencegate.statement_seed.
-create or replace function fencegate.inherits_trigger(relation regclass, name name) returns boolean
-    language plpgsql immutable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
-as $$
-begin
-    return exists (
-        select from pg_trigger own join pg_trigger t using (tgrelid, tgfoid, tgtype, tgargs)
-         where own.tgrelid = relation and own.tgname = name and t.tgparentid <> 0 and t.tgenabled = 'A'
-           -- An old snapshot still shows the triggers that went when the partition was detached.
-           and pg_describe_object(t.tableoid, t.oid, 0) is not null);
-end;
-$$;
-$file$;
-
--- sql/protections/is_exempt.sql
-execute $file$
--- Returns whether a table without triggers is left unprotected on purpose, by its own name or that of a
--- parent.
-create or replace function fencegate.is_exempt(relation regclass) returns boolean
-    language plpgsql stable set search_path = pg_catalog, pg_temp
-as $$
-begin
-    return not exists (select from fencegate.own_triggers(relation)) and exists (
-        select from fencegate.ancestors(relation) a
-          join pg_class c on c.oid = a join pg_namespace n on n.oid = c.relnamespace
-          join fencegate.exempt_table e on (e.schema_name, e.table_name) = (n.nspname, c.relname));
-end;
-$$;
-$file$;
-
--- sql/protections/lift_protection.sql
-execute $file$
--- Lets this transaction write to a protected table without a token, and also to its partitions and the tables
--- that inherit from it. For their owner. It takes no lock on them, and other transactions are still checked.
---
---   begin; select fencegate.lift_protection('invoice', 'undo a double payment'); update invoice ...; commit;
-create or replace function fencegate.lift_protection(target regclass, reason text default null) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
-as $$
-begin
-    if not exists (select from pg_class c where c.oid = target and c.relkind in ('r', 'p', 'f')) then
-        raise exception 'cannot lift the protection of %: it is not a table', coalesce(target::text, 'null')
-            using errcode = 'wrong_object_type', hint = 'For a view, name the tables under it.';
-    end if;
-    with recursive tree (id) as (
-        select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
-    insert into fencegate.lift_request (relation, table_name, reason)
-    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity,
-           fencegate.shorten(reason, 1000)
-      from tree
-    on conflict do nothing;
-exception when with_check_option_violation then
-    raise exception 'cannot lift the protection of %: the role % must own the table and all its partitions',
-        target, current_user
-        using errcode = 'insufficient_privilege', hint = 'Connect as the owner, or acquire the fence.';
-end;
-$$;
-$file$;
-
-if is_upgrade or to_regclass('fencegate.lift_request') is null then
--- sql/protections/lift_request.sql
-execute $file$
--- The only way for other roles to insert into fencegate.lifted_protection. The check option admits only the
--- table's owner. A `security definer` function could not check that, because it sees only `session_user`,
--- and another role's code can run in the owner's session, for example to refresh a materialized view.
-create or replace view fencegate.lift_request as
-    select l.relation, l.table_name, l.reason from fencegate.lifted_protection l
-     where exists (select from pg_class c where c.oid = l.relation and pg_has_role(c.relowner, 'usage'))
-       -- An old snapshot may show a former owner. This function reads the present state.
-       and has_table_privilege(l.relation, 'trigger with grant option')
-       and l.table_name = (pg_identify_object('pg_class'::regclass, l.relation, 0)).identity
-    with check option;
-$file$;
-end if;
-
--- sql/protections/unprotect.sql
-execute $file$
--- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
--- A table in optional mode, or in a schema of `protect --all-tables`, stays unprotected until
--- fencegate.protect.
-create or replace function fencegate.unprotect(target regclass) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
-as $$
-declare
-    part record;
-begin
-    if exists (select from pg_class c where c.oid = target and c.relispartition) then
-        raise exception '% is a partition', target
-            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
-    end if;
-    perform fencegate.remember_exemption(n.nspname, c.relname)
-       from pg_class c join pg_namespace n on n.oid = c.relnamespace
-      where c.oid = target and c.relkind in ('r', 'p') and pg_has_role(c.relowner, 'usage')
-        and (n.nspname in (select s.name from fencegate.optional_schema s)
-             or (fencegate.protection_of(target)).is_optional);
-    for part in
-        with recursive tree (id) as (
-            select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
-        select tree.id::regclass as name, t.tgname
-          from tree left join fencegate.own_triggers(tree.id) t on true
-    loop
-        if part.tgname is not null then
-            -- TimescaleDB drops the triggers of chunks together with those of their hypertable.
-            execute format('drop trigger if exists %I on %s', part.tgname, part.name);
-        end if;
-        perform fencegate.remember_protection(part.name, null, null, null, null);
-    end loop;
-end;
-$$;
-$file$;
-
 -- sql/protections/protect.sql
 execute $file$
 -- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
@@ -5434,12 +5767,13 @@ execute $file$
 --   mode => 'optional'         takes no fence: lets writes without a token pass, and refuses any stale token
 --   operations => 'update, delete'   leaves inserts free: any client may add a job, and only its current worker may finish it
 --
--- It locks the table against writers for a moment: set lock_timeout first on a busy one.
+-- It locks the table against writers for a moment: set lock_timeout first on a busy one. That is one
+-- deadline for the table and all its partitions.
 create or replace function fencegate.protect(
     target regclass, fence text default null, fence_column text default null, mode text default 'enforce',
     operations text default 'insert, update, delete', fence_prefix text default null
 ) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
     relation pg_class;
@@ -5499,7 +5833,7 @@ begin
     end if;
 
     if mode = 'optional' then
-        select t.relid into child from pg_partition_tree(target) t, fencegate.protection_of(t.relid) p
+        select t.relid into child from fencegate.partition_tree(target) t, fencegate.protection_of(t.relid) p
          where t.level > 0 and not p.is_optional and p.arguments is distinct from former limit 1;
         if found then
             raise exception 'optional mode would weaken the protection of %, a partition of %', child, target
@@ -5513,19 +5847,17 @@ begin
     if relation.relkind = 'p' then
         -- A partition may have been protected before it became one.
         perform fencegate.remember_protection(p.relid, null, null, null, null)
-           from pg_partition_tree(target) p where p.level > 0;
+           from fencegate.partition_tree(target) p where p.level > 0;
     else
         for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
-            continue when mode = 'optional'
-                      and (fencegate.protection_of(child)).arguments <> coalesce(former, '');
-            continue when mode = 'optional' and fencegate.is_exempt(child);
+            continue when mode = 'optional' and fencegate.keeps_protection(child, former);
             perform fencegate.protect(child, fence, fence_column, mode, operations, fence_prefix);
         end loop;
     end if;
 
     for child in
-        select p.relid from pg_partition_tree(target) p join pg_class c on c.oid = p.relid
-         where c.relkind = 'f'
+        select p.relid from fencegate.partition_tree(target) p
+         where (select c.relkind = 'f' from pg_class c where c.oid = p.relid)
     loop
         raise warning 'the partition % is a foreign table: its server can commit after the lease', child
             using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
@@ -5612,18 +5944,23 @@ $file$;
 -- sql/protections/make_optional.sql
 execute $file$
 -- Gives a table optional mode, for `fencegate protect --all-tables` and `fencegate run`. Returns false if the
--- table has another protection, or is exempt. A table that has the mode already keeps its operations.
+-- table has another protection, or is exempt, and null if it has been dropped. A table that has the mode
+-- already keeps its operations.
 create or replace function fencegate.make_optional(target regclass) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
-    present record;
+    all_operations constant text[] := '{insert,update,delete}';
+    present record := fencegate.protection_of(target);
 begin
-    -- Lock first, so that the next statement sees a protection that an open transaction is adding. For
+    -- Lock first, so that the next statements see a protection that an open transaction is adding. For
     -- another role's table, fencegate.protect has the better error.
-    if (select pg_has_role(c.relowner, 'usage') from pg_class c
-         where c.oid = target and c.relkind in ('r', 'p')) then
-        execute format('lock table only %s in share row exclusive mode', target);
+    if (select pg_has_role(c.relowner, 'usage') from pg_class c where c.oid = target) then
+        perform fencegate.lock_for_protection(
+            target, null, null, 'optional', coalesce(present.operations, all_operations));
+    end if;
+    if not exists (select from pg_class c where c.oid = target) then
+        return null;
     end if;
     present := fencegate.protection_of(target);
     if not coalesce(present.is_optional, not fencegate.is_exempt(target)) then
@@ -5631,7 +5968,7 @@ begin
     end if;
     perform fencegate.protect(
         target, mode => 'optional',
-        operations => coalesce(array_to_string(present.operations, ','), 'insert,update,delete'));
+        operations => array_to_string(coalesce(present.operations, all_operations), ','));
     return true;
 end;
 $$;
@@ -5653,11 +5990,13 @@ execute $file$
 create or replace function fencegate.new_children() returns setof regclass
     language sql stable set search_path = pg_catalog, pg_temp set jit = off rows 2
 as $$
-    select distinct c.oid::regclass
-      from pg_inherits i join pg_class c on c.oid = i.inhrelid, fencegate.own_triggers(i.inhparent) t
-     where c.relkind = 'r' and not c.relispartition and c.relpersistence <> 't'
-       and t.tgargs = (select fencegate.trigger_arguments(null, null, 'optional'))
-       and not exists (select from fencegate.own_triggers(c.oid));
+    select distinct i.inhrelid::regclass
+      from (select * from pg_inherits i
+             where (select c.relkind = 'r' and not c.relispartition and c.relpersistence <> 't'
+                      from pg_class c where c.oid = i.inhrelid) offset 0) i
+     where not exists (select from fencegate.own_triggers(i.inhrelid) offset 0)
+       and exists (select from fencegate.own_triggers(i.inhparent) t
+                    where t.tgargs = fencegate.trigger_arguments(null, null, 'optional') offset 0);
 $$;
 $file$;
 
@@ -5729,15 +6068,22 @@ create or replace function fencegate.protection_of(
     target regclass, out arguments bytea, out operations text[], out is_optional boolean
 )
     language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-    set plan_cache_mode = force_generic_plan
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off
 as $$
 begin
-    select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode), p.operations
-      into arguments, operations
-      from pg_class c join pg_namespace n on n.oid = c.relnamespace
-     cross join lateral (select * from fencegate.protections() p
-                          where (p.schema_name, p.table_name) = (n.nspname, c.relname) offset 0) p
-     where c.oid = target;
+    -- The inner query is slow to start, and most partitions have no row.
+    if exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                 join fencegate.protected_table p on (p.schema_name, p.table_name) = (n.nspname, c.relname)
+                where c.oid = target
+               union all
+               select from fencegate.protected_table p where p.relation = target) then
+        select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode), p.operations
+          into arguments, operations
+          from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         cross join lateral (select * from fencegate.protections() p
+                              where (p.schema_name, p.table_name) = (n.nspname, c.relname) offset 0) p
+         where c.oid = target;
+    end if;
     arguments := coalesce((select t.tgargs from fencegate.own_triggers(target) t limit 1), arguments);
     is_optional := arguments = fencegate.trigger_arguments(null, null, 'optional');
 end;
@@ -5789,6 +6135,7 @@ create or replace function fencegate.remember_protection(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns void
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    set enable_seqscan = off set jit = off
 as $$
 declare
     relation pg_class;
@@ -5955,6 +6302,55 @@ end;
 $$;
 $file$;
 
+-- sql/protections/trigger_changes.sql
+execute $file$
+-- Returns what fencegate.create_triggers has to do, in order: the triggers to drop, whose `definition` is
+-- null, and then those to create or replace. It takes no lock.
+--
+-- If a partitioned table has this very protection already, and has not lost it, the partitions that have
+-- their triggers are left alone. Otherwise all triggers are replaced.
+create or replace function fencegate.trigger_changes(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns table (relation regclass, name name, definition text)
+    language plpgsql stable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
+    set enable_seqscan = off set jit = off
+as $$
+declare
+    expected constant bytea := fencegate.trigger_arguments(fence, fence_column, mode);
+    is_intact boolean := false;
+begin
+    if exists (select from pg_class c where c.oid = target and c.relkind = 'p') then
+        is_intact := exists (
+            select from fencegate.protection_of(target) p
+             where p.arguments = expected
+               and p.operations @> trigger_changes.operations and p.operations <@ trigger_changes.operations)
+            and not fencegate.has_slow_triggers(target, mode)
+            and not exists (select from fencegate.protection_problems(array[target::oid]));
+    end if;
+    return query
+        with wanted as (
+            select w.relation::oid as id, w.name, w.definition, w.ordinality
+              from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) with ordinality w
+        ), present as (
+            select part.id::oid, t.tgname as name, t.tgargs
+              from (select target union select p.relid from fencegate.partition_tree(target) p) part (id)
+             cross join lateral (select * from fencegate.own_triggers(part.id) offset 0) t
+        ), compared as (
+            select w.*, coalesce(w.id, p.id) as part, coalesce(w.name, p.name) as trigger,
+                   bool_and(w.id is not null and p.tgargs is not distinct from expected)
+                       over (partition by coalesce(w.id, p.id)) as is_complete
+              from wanted w full join present p on (p.id, p.name) = (w.id, w.name)
+        ), kept as materialized (
+            select c.part from (select distinct part from compared where is_intact and is_complete offset 0) c
+             -- A table that was protected before it became a partition has other conditions.
+             where c.part = target or (fencegate.protection_of(c.part)).operations is null)
+        select c.part::regclass, c.trigger, c.definition from compared c
+         where c.part not in (select k.part from kept k)
+         order by c.ordinality nulls first;
+end;
+$$;
+$file$;
+
 -- sql/protections/trigger_suffix.sql
 execute $file$
 -- Returns the end of the names of a partitioned table's row triggers. Postgres copies these triggers to each
@@ -6005,22 +6401,36 @@ create or replace function fencegate.unfenced_tables(fence text, writer name)
     returns table (relation oid, name text, problem text, is_optional boolean, is_required boolean,
                    flags text[], schema_fence text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+    set enable_seqscan = off
 as $$
-    with lost as materialized (
-        select c.oid as id, l.problem, l.remedy ^@ 'call ' as is_outdated, n.nspname, p.fence, p.fence_column,
-               p.mode, p.operations
-          from fencegate.lost_protections() l
-         cross join parse_ident(l.protected_table) parts
-          join pg_namespace n on n.nspname = parts[1]
-          join pg_class c on c.relnamespace = n.oid and c.relname = parts[2]
-         cross join lateral (
-              select s.fence, s.fence_column, s.mode, s.operations from fencegate.protections() s
-               where (s.schema_name, s.table_name) = (n.nspname, c.relname)
-              union all
-              -- A detached partition.
-              select d.fence, d.fence_column, d.mode, d.operations from fencegate.present_protections() d
-               where d.relation = c.oid
-              limit 1) p
+    with stored as materialized (
+        select c.oid as id, p.fence, p.fence_column, p.mode, p.operations, c.relkind, n.nspname
+          from fencegate.protections() p
+          join pg_namespace n on n.nspname = p.schema_name
+          join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
+    ), relevant as materialized (
+        select p.* from (
+            select * from stored
+            union all
+            -- A detached partition.
+            select d.*, c.relkind, n.nspname
+              from (select t.tgrelid from pg_trigger t where t.tgname = 'fencegate_statement'
+                    except select s.id from stored s) other (id)
+             cross join lateral (select * from fencegate.present_protections() d
+                                  where d.relation = other.id offset 0) d
+              join pg_class c on c.oid = d.relation join pg_namespace n on n.oid = c.relnamespace) p
+         where p.mode = 'optional'
+            or p.mode = 'enforce'
+               and (p.nspname in (select s.name from fencegate.optional_schema s)
+                    or case when p.fence_column is null then p.fence = unfenced_tables.fence collate "C"
+                            else unfenced_tables.fence collate "C" ^@ rtrim(p.fence, '/') end)
+    ), lost as materialized (
+        select distinct on (p.id) p.*, split_part(b.problem, ';', 1) as problem,
+               p.id in (select o.relation from fencegate.outdated_protections() o
+                        union all select c.relation from fencegate.copied_protections() c) as is_outdated
+          from fencegate.protection_problems(array(select r.id from relevant r)) b
+          join relevant p on p.id = b.relation
+         order by p.id, problem
     ), new (id) as (
         select t::oid from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name,
                fencegate.tables_in_schema(n.oid) t
@@ -6029,19 +6439,14 @@ as $$
         select child::oid from fencegate.new_children() child
     ), gap (id, problem, is_partial, fence, fence_column, mode, operations) as (
         select l.id, l.problem, l.is_outdated, l.fence, l.fence_column, l.mode, l.operations from lost l
-         where l.mode = 'optional'
-            or l.mode = 'enforce' and not l.is_outdated
-               and (l.nspname in (select s.name from fencegate.optional_schema s)
-                    or case when l.fence_column is null then l.fence = unfenced_tables.fence collate "C"
-                            else unfenced_tables.fence collate "C" ^@ rtrim(l.fence, '/') end)
+         where l.mode = 'optional' or not l.is_outdated
         union all
         select new.id, 'it has no protection yet', false, null, null, 'optional', null from new
-         where new.id not in (select l.id from lost l) and not fencegate.is_exempt(new.id)
+         where new.id not in (select s.id from stored s) and not fencegate.is_exempt(new.id)
         union all
-        select p.relation, 'it has a new partition', true, null, null, p.mode, null
-          from fencegate.present_protections() p join pg_class c on c.oid = p.relation
-         where p.mode = 'optional' and c.relkind = 'p' and p.relation not in (select l.id from lost l)
-           and exists (select from fencegate.partition_tree(p.relation) part
+        select p.id, 'it has a new partition', true, null, null, p.mode, null from relevant p
+         where p.mode = 'optional' and p.relkind = 'p' and p.id not in (select l.id from lost l)
+           and exists (select from fencegate.partition_tree(p.id) part
                         where not exists (select from fencegate.own_triggers(part.relid))))
     select g.id, format('%I.%I', n.nspname, c.relname), g.problem, g.mode = 'optional' and c.relkind <> 'v',
            not g.is_partial and fencegate.may_write(r.oid, g.id) is not false,
@@ -8671,6 +9076,7 @@ grant execute on function
     fencegate.may_write(oid, oid),
     fencegate.protect_flags(text, name, text, text[]),
     fencegate.broken_protections(),
+    fencegate.protection_problems(oid[]),
     fencegate.lost_protections(),
     fencegate.protections(),
     fencegate.protection_of(regclass),
@@ -8682,6 +9088,13 @@ grant execute on function
     fencegate.wanted_triggers(regclass, text, name, text, text[]),
     fencegate.own_triggers(regclass),
     fencegate.create_triggers(regclass, text, name, text, text[]),
+    fencegate.trigger_changes(regclass, text, name, text, text[]),
+    fencegate.keeps_protection(regclass, bytea),
+    fencegate.lock_for_protection(regclass, text, name, text, text[]),
+    fencegate.lock_for_removal(regclass[]),
+    fencegate.lock_tables(regclass[], text[]),
+    fencegate.drop_trigger_batch(regclass),
+    fencegate.descendants(regclass),
     fencegate.present_protections(),
     fencegate.outdated_protections(),
     fencegate.copied_protections(),
@@ -8689,6 +9102,8 @@ grant execute on function
     fencegate.has_slow_triggers(regclass, text),
     fencegate.row_condition(regclass, name, text, text, name, text),
     fencegate.trigger_suffix(regclass),
+    fencegate.outdated_tables(),
+    fencegate.inherits_other_mode(regclass),
     fencegate.inherits_trigger(regclass, name)
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;

@@ -26,19 +26,19 @@ begin
                              'the gateway, or fencegate.enter.';
         end if;
     end if;
-    for trigger in
-        select t.tgrelid::regclass as relation, t.tgname as name
-          from (select target union select p.relid from pg_partition_tree(target) p) part (relation)
-         cross join fencegate.own_triggers(part.relation) t
-        except
-        select w.relation, w.name from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) w
-    loop
-        execute format('drop trigger %I on %s', trigger.name, trigger.relation);
-    end loop;
-    for trigger in select * from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) loop
-        execute trigger.definition;
-        -- Also for logical replication, and whatever session_replication_role says.
-        execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
+    perform fencegate.lock_for_protection(target, fence, fence_column, mode, operations);
+    if not exists (select from pg_class c where c.oid = target) then
+        raise exception 'the table cannot be protected: it has just been dropped'
+            using errcode = 'wrong_object_type', hint = 'If it was created again, protect the new one.';
+    end if;
+    for trigger in select * from fencegate.trigger_changes(target, fence, fence_column, mode, operations) loop
+        if trigger.definition is null then
+            execute format('drop trigger %I on %s', trigger.name, trigger.relation);
+        else
+            execute trigger.definition;
+            -- Also for logical replication, and whatever session_replication_role says.
+            execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
+        end if;
     end loop;
 end;
 $$;

@@ -16,6 +16,7 @@ grant execute on function
     fencegate.may_write(oid, oid),
     fencegate.protect_flags(text, name, text, text[]),
     fencegate.broken_protections(),
+    fencegate.protection_problems(oid[]),
     fencegate.lost_protections(),
     fencegate.protections(),
     fencegate.protection_of(regclass),
@@ -27,6 +28,13 @@ grant execute on function
     fencegate.wanted_triggers(regclass, text, name, text, text[]),
     fencegate.own_triggers(regclass),
     fencegate.create_triggers(regclass, text, name, text, text[]),
+    fencegate.trigger_changes(regclass, text, name, text, text[]),
+    fencegate.keeps_protection(regclass, bytea),
+    fencegate.lock_for_protection(regclass, text, name, text, text[]),
+    fencegate.lock_for_removal(regclass[]),
+    fencegate.lock_tables(regclass[], text[]),
+    fencegate.drop_trigger_batch(regclass),
+    fencegate.descendants(regclass),
     fencegate.present_protections(),
     fencegate.outdated_protections(),
     fencegate.copied_protections(),
@@ -34,6 +42,8 @@ grant execute on function
     fencegate.has_slow_triggers(regclass, text),
     fencegate.row_condition(regclass, name, text, text, name, text),
     fencegate.trigger_suffix(regclass),
+    fencegate.outdated_tables(),
+    fencegate.inherits_other_mode(regclass),
     fencegate.inherits_trigger(regclass, name)
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;

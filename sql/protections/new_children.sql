@@ -3,9 +3,11 @@
 create or replace function fencegate.new_children() returns setof regclass
     language sql stable set search_path = pg_catalog, pg_temp set jit = off rows 2
 as $$
-    select distinct c.oid::regclass
-      from pg_inherits i join pg_class c on c.oid = i.inhrelid, fencegate.own_triggers(i.inhparent) t
-     where c.relkind = 'r' and not c.relispartition and c.relpersistence <> 't'
-       and t.tgargs = (select fencegate.trigger_arguments(null, null, 'optional'))
-       and not exists (select from fencegate.own_triggers(c.oid));
+    select distinct i.inhrelid::regclass
+      from (select * from pg_inherits i
+             where (select c.relkind = 'r' and not c.relispartition and c.relpersistence <> 't'
+                      from pg_class c where c.oid = i.inhrelid) offset 0) i
+     where not exists (select from fencegate.own_triggers(i.inhrelid) offset 0)
+       and exists (select from fencegate.own_triggers(i.inhparent) t
+                    where t.tgargs = fencegate.trigger_arguments(null, null, 'optional') offset 0);
 $$;

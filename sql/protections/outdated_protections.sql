@@ -1,8 +1,19 @@
 -- Lists the tables that have the triggers of an earlier version, with the arguments of their protection.
 create or replace function fencegate.outdated_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    return query select * from fencegate.outdated_tables();
+end;
+$$;
+
+-- The query of fencegate.outdated_protections. It has no `set` clause, so that Postgres inlines it, and reads
+-- the triggers of only the wanted table.
+create or replace function fencegate.outdated_tables()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable
+as $$
     select p.* from fencegate.present_protections() p
      where not exists (select from fencegate.own_triggers(p.relation) t
                         where t.tgname like 'fencegate\_row\_%')
@@ -28,4 +39,4 @@ begin atomic
                select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
                 where t.tgtype & e.bit > 0)) statement (operations)
      where p.mode = 'optional' and t.tgname = 'fencegate_statement' and statement.operations <> '{}';
-end;
+$$;

@@ -1,9 +1,11 @@
 -- Lists the tables that have fencegate's triggers, without their partitions, and the arguments of these.
 -- It reads the triggers, because fencegate.protected_table does not know detached partitions.
 -- Beside a `fence_column`, `fence` is that column's prefix.
+--
+-- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
 create or replace function fencegate.present_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable set search_path = pg_catalog, pg_temp
+    language sql stable
 begin atomic
     select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] else a.arguments[4] end,
            case a.arguments[1] when 'fence_column' then a.arguments[2]::name end, a.arguments[3],

@@ -14,7 +14,7 @@ create or replace function fencegate.protections()
     language sql stable
 begin atomic
     with table_or_view as not materialized (
-        select c.oid as id, n.nspname, c.relname, c.relkind = 'v' as is_view
+        select c.oid as id, n.nspname, c.relname, c.relkind = 'v' as is_view, c.relispartition
           from pg_class c join pg_namespace n on n.oid = c.relnamespace
          where c.relkind in ('r', 'p', 'v')
     ), user_table as not materialized (
@@ -38,6 +38,7 @@ begin atomic
                      is true
             from fencegate.own_triggers(p.id) o) t (has_triggers, has_arguments)
      where p.has_name
+           and not (p.mode = 'optional' and p.relispartition and fencegate.inherits_other_mode(p.id))
         -- A partition has the same triggers as its protected table.
         or not exists (select from pg_partition_ancestors(p.id) a, fencegate.own_triggers(a.relid)
                         where a.relid <> p.id)

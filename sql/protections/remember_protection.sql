@@ -4,6 +4,7 @@ create or replace function fencegate.remember_protection(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns void
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    set enable_seqscan = off set jit = off
 as $$
 declare
     relation pg_class;

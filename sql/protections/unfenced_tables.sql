@@ -15,22 +15,36 @@ create or replace function fencegate.unfenced_tables(fence text, writer name)
     returns table (relation oid, name text, problem text, is_optional boolean, is_required boolean,
                    flags text[], schema_fence text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+    set enable_seqscan = off
 as $$
-    with lost as materialized (
-        select c.oid as id, l.problem, l.remedy ^@ 'call ' as is_outdated, n.nspname, p.fence, p.fence_column,
-               p.mode, p.operations
-          from fencegate.lost_protections() l
-         cross join parse_ident(l.protected_table) parts
-          join pg_namespace n on n.nspname = parts[1]
-          join pg_class c on c.relnamespace = n.oid and c.relname = parts[2]
-         cross join lateral (
-              select s.fence, s.fence_column, s.mode, s.operations from fencegate.protections() s
-               where (s.schema_name, s.table_name) = (n.nspname, c.relname)
-              union all
-              -- A detached partition.
-              select d.fence, d.fence_column, d.mode, d.operations from fencegate.present_protections() d
-               where d.relation = c.oid
-              limit 1) p
+    with stored as materialized (
+        select c.oid as id, p.fence, p.fence_column, p.mode, p.operations, c.relkind, n.nspname
+          from fencegate.protections() p
+          join pg_namespace n on n.nspname = p.schema_name
+          join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
+    ), relevant as materialized (
+        select p.* from (
+            select * from stored
+            union all
+            -- A detached partition.
+            select d.*, c.relkind, n.nspname
+              from (select t.tgrelid from pg_trigger t where t.tgname = 'fencegate_statement'
+                    except select s.id from stored s) other (id)
+             cross join lateral (select * from fencegate.present_protections() d
+                                  where d.relation = other.id offset 0) d
+              join pg_class c on c.oid = d.relation join pg_namespace n on n.oid = c.relnamespace) p
+         where p.mode = 'optional'
+            or p.mode = 'enforce'
+               and (p.nspname in (select s.name from fencegate.optional_schema s)
+                    or case when p.fence_column is null then p.fence = unfenced_tables.fence collate "C"
+                            else unfenced_tables.fence collate "C" ^@ rtrim(p.fence, '/') end)
+    ), lost as materialized (
+        select distinct on (p.id) p.*, split_part(b.problem, ';', 1) as problem,
+               p.id in (select o.relation from fencegate.outdated_protections() o
+                        union all select c.relation from fencegate.copied_protections() c) as is_outdated
+          from fencegate.protection_problems(array(select r.id from relevant r)) b
+          join relevant p on p.id = b.relation
+         order by p.id, problem
     ), new (id) as (
         select t::oid from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name,
                fencegate.tables_in_schema(n.oid) t
@@ -39,19 +53,14 @@ as $$
         select child::oid from fencegate.new_children() child
     ), gap (id, problem, is_partial, fence, fence_column, mode, operations) as (
         select l.id, l.problem, l.is_outdated, l.fence, l.fence_column, l.mode, l.operations from lost l
-         where l.mode = 'optional'
-            or l.mode = 'enforce' and not l.is_outdated
-               and (l.nspname in (select s.name from fencegate.optional_schema s)
-                    or case when l.fence_column is null then l.fence = unfenced_tables.fence collate "C"
-                            else unfenced_tables.fence collate "C" ^@ rtrim(l.fence, '/') end)
+         where l.mode = 'optional' or not l.is_outdated
         union all
         select new.id, 'it has no protection yet', false, null, null, 'optional', null from new
-         where new.id not in (select l.id from lost l) and not fencegate.is_exempt(new.id)
+         where new.id not in (select s.id from stored s) and not fencegate.is_exempt(new.id)
         union all
-        select p.relation, 'it has a new partition', true, null, null, p.mode, null
-          from fencegate.present_protections() p join pg_class c on c.oid = p.relation
-         where p.mode = 'optional' and c.relkind = 'p' and p.relation not in (select l.id from lost l)
-           and exists (select from fencegate.partition_tree(p.relation) part
+        select p.id, 'it has a new partition', true, null, null, p.mode, null from relevant p
+         where p.mode = 'optional' and p.relkind = 'p' and p.id not in (select l.id from lost l)
+           and exists (select from fencegate.partition_tree(p.id) part
                         where not exists (select from fencegate.own_triggers(part.relid))))
     select g.id, format('%I.%I', n.nspname, c.relname), g.problem, g.mode = 'optional' and c.relkind <> 'v',
            not g.is_partial and fencegate.may_write(r.oid, g.id) is not false,

@@ -90,10 +90,10 @@ defects! {
     "login's hash is not checked beside a token" admit_tokens:
         "login_hash := nullif(login_hash, hash);" => "login_hash := null;",
         "tables::login_hashes::hash_must_be_current_whichever_tokens_the_session_has" fails "left: Ok(0)";
-    "optional mode weakens a child" protect: "<> coalesce(former, '')" => "is null and false",
+    "optional mode weakens a child" keeps_protection: "<> coalesce(former, '')" => "is null and false",
         "tables::optional_mode::parent_weakens_no_protection_that_a_table_under_it_has_by_itself"
         fails "own optional";
-    "disabled trigger goes unnoticed" broken_protections: "and t.tgenabled <> 'A'" => "and false",
+    "disabled trigger goes unnoticed" examine_protections: "and t.tgenabled <> 'A'" => "and false",
         "tables::protected_tables::broken_protections_are_listed"
         fails "disable trigger fencegate_statement left: \"\"";
 }

@@ -3,6 +3,7 @@
 mod connection_tokens;
 mod fence_prefixes;
 mod generated_writes;
+mod large_schemas;
 mod lifted_protections;
 mod login_hashes;
 mod lost_protections;
