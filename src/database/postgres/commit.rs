@@ -161,7 +161,7 @@ pub(crate) async fn send_and_clean_up(
 ///
 /// # Cancel safety
 /// The transaction may or may not be committed.
-pub(crate) async fn commit(mut transaction: Transaction<'_, Postgres>) -> Result<(), DatabaseError> {
+pub async fn commit(mut transaction: Transaction<'_, Postgres>) -> Result<(), DatabaseError> {
     send(&mut transaction, &[]).await.into_result().map(drop)
 }
 

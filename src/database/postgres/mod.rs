@@ -26,8 +26,13 @@ mod sqlx_gaps;
 mod statements;
 mod timeouts;
 
+pub use self::{
+    commit::commit,
+    primary_pool::{PoolSize, PrimaryPool, connect},
+    statements::{acquire, begin, begin_without_standby_check, connection_limit, rows, run_alone},
+};
 pub(crate) use self::{
-    commit::{commit, commit_within_deadline},
+    commit::commit_within_deadline,
     connection_errors::{is_dead_connection, is_from_read_only_server, is_usable_after},
     pg_session::PgSession,
     pool_shares::PoolShares,
@@ -42,10 +47,6 @@ pub(crate) use self::{
     timeouts::{POOL_MAX_IDLE_WITHOUT_PING, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
 };
 pub(super) use self::{pooler::MIXED_UP_STATEMENTS, sqlx_gaps::encryption_fallback::with_remedy};
-pub use self::{
-    primary_pool::{PoolSize, PrimaryPool, connect},
-    statements::{acquire, begin, begin_without_standby_check, connection_limit, rows, run_alone},
-};
 
 /// A statement with its arguments.
 pub(crate) type PgQuery<'q> = sqlx::query::Query<'q, sqlx::Postgres, sqlx::postgres::PgArguments>;

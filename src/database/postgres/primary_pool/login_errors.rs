@@ -1,11 +1,52 @@
 //! The error that a caller gets if the pool cannot open a connection.
 
-use std::sync::atomic::Ordering;
+use std::{io::ErrorKind, sync::atomic::Ordering};
+
+use futures::future::join_all;
+use sqlx::postgres::PgConnectOptions;
+use tokio::net::TcpStream;
 
 use super::PrimaryPool;
-use crate::database::{DatabaseError, postgres::server_group::ServerGroup};
+use crate::database::{
+    DatabaseError, SqlState,
+    postgres::{primary_search::check_writable, server_group::ServerGroup, timeouts::within},
+};
 
 impl PrimaryPool {
+    /// After a failed login, returns whether waiting may help: a server of the URL works by now, is starting
+    /// or full, or accepts a connection and does not respond in time. Waiting does not help if each server is
+    /// out of reach, or rejects this login.
+    #[doc(hidden)]
+    pub async fn is_worth_waiting_for(&self) -> bool {
+        let servers = match self.several_servers() {
+            Some(servers) => servers.connector.list.all(),
+            None => vec![PgConnectOptions::clone(&self.pool.connect_options())],
+        };
+        let checks = servers.iter().map(async |server| {
+            match within(self.connect_timeout(), check_writable(server)).await {
+                Ok(_) => true,
+                Err(sqlx::Error::Io(error)) if error.kind() == ErrorKind::TimedOut => {
+                    self.is_listening(server).await
+                }
+                Err(error) => matches!(
+                    SqlState::of(&error),
+                    Some(SqlState::TooManyConnections | SqlState::CannotConnectNow)
+                ),
+            }
+        });
+        join_all(checks).await.contains(&true)
+    }
+
+    /// Tells a slow server from a firewall that drops the packets.
+    async fn is_listening(&self, server: &PgConnectOptions) -> bool {
+        if server.get_socket().is_some() || server.get_host().starts_with('/') {
+            return true;
+        }
+        let host = server.get_host().trim_matches(['[', ']']);
+        let connect = async { Ok(TcpStream::connect((host, server.get_port())).await?) };
+        within(self.connect_timeout(), connect).await.is_ok()
+    }
+
     /// Converts the error of a connection to one server.
     pub(super) fn connection_error(&self, error: sqlx::Error) -> DatabaseError {
         self.certificate_error(&error).unwrap_or_else(|| error.into())
