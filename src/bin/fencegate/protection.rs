@@ -12,7 +12,7 @@ use fencegate::{
 use sqlx::{Postgres, Transaction, postgres::types::Oid};
 
 const SETTINGS: &str = "
-    select set_config('lock_timeout', $1, true),
+    select set_config('lock_timeout', $1, true), set_config('jit', 'off', true),
            set_config('fencegate.token',
                       concat_ws(' ', nullif($2, ''), current_setting('fencegate.token', true)), true)";
 
@@ -32,14 +32,31 @@ pub async fn begin(
     Ok(transaction)
 }
 
-/// Gives a table optional mode, and commits. Returns `false` if the table has got another protection, or an
-/// exemption, since it was listed. It leaves the warning about takeovers to the caller.
-pub async fn make_optional(mut transaction: Transaction<'_, Postgres>, table: Oid) -> sqlx::Result<bool> {
+/// What [`make_optional`] has done with a table.
+pub enum TableOutcome {
+    Protected,
+    /// It has got another protection, or an exemption, since it was listed.
+    Kept,
+    /// It has been dropped since it was listed.
+    Dropped,
+    /// Postgres has rejected the change, so the table is as it was.
+    Rejected(sqlx::Error),
+}
+
+/// Gives a table optional mode, and commits. It leaves the warning about takeovers to the caller.
+pub async fn make_optional(
+    mut transaction: Transaction<'_, Postgres>,
+    table: Oid,
+) -> Result<TableOutcome, DatabaseError> {
     let call = "select fencegate.make_optional($1::oid) from set_config('fencegate.has_warned', 'on', true)";
-    let is_optional = sqlx::query_scalar(call)
-        .bind(table)
-        .fetch_one(&mut *transaction)
-        .await?;
-    transaction.commit().await?;
-    Ok(is_optional)
+    let call = sqlx::query_scalar(call).bind(table);
+    let outcome = match call.fetch_one(&mut *transaction).await {
+        Ok(Some(true)) => TableOutcome::Protected,
+        Ok(Some(false)) => TableOutcome::Kept,
+        Ok(None) => TableOutcome::Dropped,
+        Err(error @ sqlx::Error::Database(_)) => return Ok(TableOutcome::Rejected(error)),
+        Err(error) => return Err(error.into()),
+    };
+    postgres::commit(transaction).await?;
+    Ok(outcome)
 }

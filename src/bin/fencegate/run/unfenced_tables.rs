@@ -22,10 +22,9 @@ use sqlx::{
     postgres::{PgRow, types::Oid},
 };
 
-use crate::protection;
+use crate::protection::{self, TableOutcome};
 
-/// The longest wait for a table's lock. Its writers queue meanwhile. It is below the usual
-/// `deadlock_timeout`, so that Postgres aborts none of them.
+/// The longest wait for the locks of a table and its partitions. Their writers queue meanwhile.
 const MAX_LOCK_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Lets the writers of a busy table catch up between two attempts.
@@ -110,10 +109,9 @@ impl TableRepair<'_> {
         // The lease may be renewed on the same connection.
         let lock_timeout = MAX_LOCK_TIMEOUT.min(self.ttl / 6);
         let transaction = protection::begin(self.pool, lock_timeout, self.leases).await?;
-        match protection::make_optional(transaction, table.oid).await {
-            Ok(_) => Ok(None),
-            Err(error @ sqlx::Error::Database(_)) => Ok(Some(error)),
-            Err(error) => Err(error.into()),
+        match protection::make_optional(transaction, table.oid).await? {
+            TableOutcome::Rejected(error) => Ok(Some(error)),
+            TableOutcome::Protected | TableOutcome::Kept | TableOutcome::Dropped => Ok(None),
         }
     }
 }

@@ -5,14 +5,14 @@
 //! Each table gets a transaction of its own. To lock all tables in one would deadlock with the application.
 
 use anyhow::{Context, bail};
-use fencegate::internal::database::postgres::PrimaryPool;
+use fencegate::internal::database::postgres::{self, PrimaryPool};
 use serde::Serialize;
 use sqlx::{PgConnection, Row, postgres::PgRow, postgres::types::Oid};
 
 use super::{SharedArgs, exemptions, explain};
 use crate::{
     output::{abbreviate, note},
-    protection,
+    protection::{self, TableOutcome},
 };
 
 /// Finds a schema by its name. Like a table's name, it is first read as in SQL, and otherwise literally.
@@ -24,14 +24,20 @@ const SCHEMA_QUERY: &str = r#"
 /// Lists the tables of a schema, without locking them. Children come first, so that the transaction of their
 /// parent need not lock them.
 const TABLES_QUERY: &str = "
+    with listed as materialized (select t::oid as id from fencegate.tables_in_schema($1::oid) t),
+         broken as materialized (
+             select b.relation from fencegate.protection_problems(array(select id from listed)) b),
+         -- This examines all schemas, so it runs only if it has something to say.
+         lost as materialized (select * from fencegate.lost_protections() where exists (table broken))
     select c.oid, t.name, fencegate.is_exempt(c.oid) as is_exempt, p.is_optional, l.problem, l.remedy,
            exists (select from fencegate.partition_tree(c.oid) part
-                    where not exists (select from fencegate.own_triggers(part.relid))) as has_new_partition
-      from fencegate.tables_in_schema($1::oid) listed
-      join pg_class c on c.oid = listed join pg_namespace n on n.oid = c.relnamespace
+                    where not exists (select from fencegate.own_triggers(part.relid) offset 0))
+               as has_new_partition
+      from listed
+      join pg_class c on c.oid = listed.id join pg_namespace n on n.oid = c.relnamespace
      cross join format('%I.%I', n.nspname, c.relname) t (name)
      cross join fencegate.protection_of(c.oid) p
-      left join fencegate.lost_protections() l on l.protected_table = t.name
+      left join lost l on l.protected_table = t.name
      order by c.relkind = 'r' and c.relhassubclass, n.nspname, c.relname";
 
 /// Lists the other schemas whose tables `run` would not protect.
@@ -107,7 +113,7 @@ pub(super) async fn protect(args: &SharedArgs, schema: &str, exceptions: &[Strin
     if let Some(warning) = warning.fetch_one(&mut *transaction).await.map_err(explain)? {
         note(&warning);
     }
-    transaction.commit().await.map_err(explain)?;
+    postgres::commit(transaction).await?;
 
     let mut summary = SchemaSummary {
         schema: quoted_name,
@@ -143,7 +149,7 @@ async fn exempt(args: &SharedArgs, pool: &PrimaryPool, schema: &str, table: &str
         }
         Some(_) => {}
     }
-    transaction.commit().await.map_err(explain)
+    Ok(postgres::commit(transaction).await?)
 }
 
 async fn list_tables(connection: &mut PgConnection, schema: Oid) -> anyhow::Result<Vec<ListedTable>> {
@@ -190,14 +196,15 @@ async fn protect_each(
                 table: table.name,
             }),
             ProtectionState::NeedsProtection => {
-                match protection::make_optional(args.begin(pool).await?, table.oid).await {
-                    Ok(true) => summary.protected.push(table.name),
-                    Ok(false) => summary.other_protection.push(table.name),
-                    Err(error @ sqlx::Error::Database(_)) => summary.failed.push(FailedTable {
+                let outcome = protection::make_optional(args.begin(pool).await?, table.oid).await;
+                match outcome.with_context(|| format!("protecting {}", table.name))? {
+                    TableOutcome::Protected => summary.protected.push(table.name),
+                    TableOutcome::Kept => summary.other_protection.push(table.name),
+                    TableOutcome::Dropped => {}
+                    TableOutcome::Rejected(error) => summary.failed.push(FailedTable {
                         table: table.name,
                         error: explain(error).to_string(),
                     }),
-                    Err(error) => return Err(explain(error)),
                 }
             }
         }

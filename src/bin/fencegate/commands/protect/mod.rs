@@ -2,6 +2,7 @@
 
 mod all_tables;
 mod exemptions;
+mod removal;
 
 use std::time::Duration;
 
@@ -110,7 +111,7 @@ pub struct UnprotectCommand {
 
 #[derive(Args)]
 struct SharedArgs {
-    /// How long to wait for transactions that use the table. Other writers wait meanwhile, too
+    /// How long to wait for transactions that use the table or its partitions. Other writers wait meanwhile, too
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
     lock_timeout: Duration,
     #[command(flatten)]
@@ -206,14 +207,13 @@ fn describe_source(name: &str, prefix: &str) -> String {
 
 impl UnprotectCommand {
     pub async fn run(self) -> anyhow::Result<()> {
-        let unprotect = |table| sqlx::query("select fencegate.unprotect($1::oid)").bind(table);
         let pool = self.shared.connect()?;
         let mut transaction = self.shared.begin(&pool).await?;
         if lookup_table(&mut transaction, &self.table).await?.is_none()
             && same_name_tables(&mut transaction, &self.table).await?.is_empty()
             && let Some(table) = exemptions::exempt_future_table(&mut transaction, &self.table).await?
         {
-            transaction.commit().await.map_err(explain)?;
+            postgres::commit(transaction).await?;
             return self
                 .shared
                 .output
@@ -221,8 +221,10 @@ impl UnprotectCommand {
                     format!("there is no table {table} yet. If it is created, it stays unprotected")
                 });
         }
-        let (table, protected_by) = execute(transaction, &self.table, unprotect).await?;
-        let was_protected = protected_by.is_some();
+        let row = find_table(&mut transaction, &self.table).await?;
+        let table: String = row.try_get("name")?;
+        let was_protected = row.try_get::<Option<Vec<String>>, _>("arguments")?.is_some();
+        removal::unprotect(&self.shared, &pool, transaction, row.try_get("oid")?, &table).await?;
         self.shared
             .output
             .print(&json!({"table": table, "was_protected": was_protected}), || {
@@ -301,7 +303,7 @@ async fn execute<'q>(
         .execute(&mut *transaction)
         .await
         .map_err(explain)?;
-    transaction.commit().await.map_err(explain)?;
+    postgres::commit(transaction).await?;
     let protected_by = match row.try_get::<Option<Vec<String>>, _>("arguments")?.as_deref() {
         Some([_, _, mode, ..]) if mode == "optional" => Some(ANY_FENCE.to_owned()),
         Some([_, source, _, prefix, ..]) => Some(describe_source(source, prefix)),
