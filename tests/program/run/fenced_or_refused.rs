@@ -1,11 +1,17 @@
 //! In a database with protected tables, `fencegate run` keeps the protection on, or does not start its
 //! command.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
 use rustix::process::Signal;
 
 use crate::{
     support::{
-        Backend, PgBouncer, Postgres, Session, baseline::V0_1_14, eventually, eventually::CONDITION_TIMEOUT,
+        Backend, PgBouncer, Postgres, Proxy, Session, baseline::V0_1_14, eventually,
+        eventually::CONDITION_TIMEOUT,
     },
     terminal::{Terminal, exit_status},
 };
@@ -247,6 +253,56 @@ async fn pooler_is_refused_if_the_database_has_optional_tables() {
     }
     session.must("delete from fencegate.optional_schema").await;
     assert_eq!(terminal.run(&format!("{RUN} true 2>&1")), "");
+}
+
+#[tokio::test]
+async fn slow_pooler_is_waited_for_and_refused() {
+    let (backend, _session, mut terminal) = open("").await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 2).await;
+    let port = pooler
+        .url()
+        .parse::<sqlx::postgres::PgConnectOptions>()
+        .unwrap()
+        .get_port();
+    let proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
+    let logins = Arc::new(AtomicUsize::new(0));
+    let counter = logins.clone();
+    proxy.observe_requests(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+    proxy.pause_replies();
+    terminal.set("FENCEGATE_STORE", &backend.url);
+    terminal.set(
+        "DATABASE_URL",
+        &format!("postgres://postgres@{}/postgres", proxy.addr()),
+    );
+    let mut run = terminal.start(&format!("{RUN} echo ran"));
+    // The first login makes two attempts before it fails, and the third finds the server slow.
+    eventually(CONDITION_TIMEOUT, async || {
+        logins.load(Ordering::Relaxed) > 3 || run.ended().is_some()
+    })
+    .await;
+    proxy.resume();
+    assert_eq!(exit_status(&mut run).await, 1, "{}", run.log());
+    assert!(
+        run.log().contains("leads to a connection pooler"),
+        "{}",
+        run.log()
+    );
+}
+
+#[tokio::test]
+async fn url_that_only_the_job_can_use_is_reported_if_it_matters() {
+    let (backend, mut session, mut terminal) = open("").await;
+    terminal.set("FENCEGATE_STORE", &backend.url);
+    let unknown_role = backend.url.replace("postgres@", "only_in_the_container@");
+    let run = |url: &str| terminal.run(&format!("DATABASE_URL='{url}' {RUN} echo ran 2>&1"));
+    let output = run(&unknown_role);
+    assert!(
+        output.contains("cannot check") && output.ends_with("ran\n"),
+        "{output}"
+    );
+    assert_eq!(run("mysql://127.0.0.1:1/other"), "ran\n");
+    session.must("delete from fencegate.optional_schema").await;
+    assert_eq!(run(&unknown_role), "ran\n");
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use fencegate::{
-    FenceName, Token,
+    DatabaseError, FenceName, Token,
     internal::{
         database::postgres::{self, PoolSize, PrimaryPool},
         lease::OuterLeases,
@@ -21,10 +21,13 @@ use fencegate::{
 use sqlx::Row;
 
 use super::{token_variables::OptionalTables, unfenced_tables::TableRepair};
-use crate::{backend::Backend, error_messages::describe, output::note, settings::read_text_variable};
+use crate::{
+    backend::Backend, error_messages::describe, exit_status::database_error, output::note,
+    settings::read_text_variable,
+};
 
-/// How long a `DATABASE_URL` other than the store's may delay the command. The job may not even use it.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the second login may take, if the server of `DATABASE_URL` was too slow for the first.
+const SLOW_LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long `run` tries again to protect a table that other transactions use, before it refuses to start.
 const BUSY_TABLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,24 +106,53 @@ impl JobDatabase {
         match job_url {
             None if self.pool.is_none() && self.is_behind_gateway => self.tables = OptionalTables::Unknown,
             None => self.check(self.pool.clone().as_ref()).await?,
-            Some(url) => match JobLogin::open(&url).await {
-                Ok(login) => {
+            Some(url) => match self.log_in(&url).await? {
+                Some(login) => {
                     let checked = self.check_as(&login).await;
                     disconnect(&login.pool).await;
                     checked?;
                 }
-                Err(error) if self.is_behind_gateway => {
-                    let cause = describe(&error);
-                    note(&format!(
-                        "cannot check that the job's tables are protected: DATABASE_URL: {cause}"
-                    ));
-                    self.tables = OptionalTables::Unknown;
-                }
+                None if self.is_behind_gateway => self.tables = OptionalTables::Unknown,
                 // The token is valid only in the store's database, so that has the tables that matter.
-                Err(_) => self.check(None).await?,
+                None => self.check(None).await?,
             },
         }
         Ok(self.tables)
+    }
+
+    /// Logs in with the job's URL. Returns `None` if this process cannot use that URL, which the job may be
+    /// able to, for example from a container. A slow server is an outage, for which `run` waits: a pooler
+    /// without a free session looks just like that.
+    async fn log_in(&self, url: &str) -> anyhow::Result<Option<JobLogin>> {
+        let mut size = PoolSize::of(1);
+        let error = match JobLogin::open(url, &size).await {
+            Ok(login) => return Ok(Some(login)),
+            Err(error) => error,
+        };
+        let may_have_optional_tables = match &self.store_pool {
+            Some(pool) => self.watch(pool).await?.tables != OptionalTables::Absent,
+            None => self.is_behind_gateway,
+        };
+        if !may_have_optional_tables {
+            return Ok(None);
+        }
+        if matches!(database_error(&error), Some(DatabaseError::Unavailable(_)))
+            && postgres::connect(url, &size)?.is_worth_waiting_for().await
+        {
+            size.acquire_timeout = SLOW_LOGIN_TIMEOUT;
+            let login = JobLogin::open(url, &size).await;
+            return login
+                .map(Some)
+                .context("checking DATABASE_URL for a connection pooler");
+        }
+        let unchecked = if self.is_behind_gateway {
+            "the job's tables are protected"
+        } else {
+            "the job connects without a pooler, which would drop its token"
+        };
+        let cause = describe(&error);
+        note(&format!("cannot check that {unchecked}: DATABASE_URL: {cause}"));
+        Ok(None)
     }
 
     async fn check_as(&mut self, login: &JobLogin) -> anyhow::Result<()> {
@@ -236,12 +268,9 @@ impl JobDatabase {
 }
 
 impl JobLogin {
-    async fn open(url: &str) -> anyhow::Result<Self> {
-        let pool = postgres::connect(url, &PoolSize::of(1))?;
-        let rows = postgres::rows(&pool, || sqlx::query(LOGIN_QUERY));
-        let rows = tokio::time::timeout(LOGIN_TIMEOUT, rows)
-            .await
-            .context("no response")??;
+    async fn open(url: &str, size: &PoolSize) -> anyhow::Result<Self> {
+        let pool = postgres::connect(url, size)?;
+        let rows = postgres::rows(&pool, || sqlx::query(LOGIN_QUERY)).await?;
         let row = rows.first().context("no row")?;
         Ok(Self {
             role: row.try_get("role")?,
