@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use fencegate::internal::text::shell_word;
 
-use super::late_writes::{CommittedRow, TriggerOperation, is_timestamp};
+use super::{
+    committed_row::{CommittedRow, TriggerOperation},
+    late_writes::is_timestamp,
+};
 
 /// The TTL in a suggested proof. A trial lasts until the lease has expired.
 const TRIAL_TTL: &str = "2s";
@@ -21,16 +24,16 @@ pub struct Invocation {
 /// confirm it.
 pub fn suggest_check(row: &CommittedRow) -> String {
     const EXPECTED: &str = "replace EXPECTED with a query for the right value";
-    let table = &row.table;
+    let table = &row.source.table;
     let columns: Vec<_> = row
-        .columns
+        .columns()
         .iter()
         .filter(|(name, [_, new])| {
-            !row.key.contains(name) && new.as_deref().is_some_and(|new| !is_timestamp(new))
+            !row.source.key.contains(name) && new.as_deref().is_some_and(|new| !is_timestamp(new))
         })
         .map(|(name, _)| format!("\"{}\"", name.replace('"', "\"\"")))
         .collect();
-    let (instruction, query) = match (row.operation, columns.first()) {
+    let (instruction, query) = match (row.source.operation, columns.first()) {
         (TriggerOperation::Insert, Some(_)) => (
             "keep only the columns that identify a piece of work",
             format!(
@@ -55,19 +58,19 @@ Restore the data, and add it. In this example, {instruction}:
 
 /// Suggests a protection for the schemas of these late writes, and the command that proves the result. The
 /// application may write to further tables after the first late write.
-pub fn suggest_protection(rows: &[CommittedRow], invocation: &Invocation) -> Option<String> {
-    if let Some(row) = rows.iter().find(|row| row.lacks_token) {
+pub fn suggest_protection(rows: &[&CommittedRow], invocation: &Invocation) -> Option<String> {
+    if let Some(row) = rows.iter().find(|row| row.source.lacks_token) {
         return Some(format!(
             "\
 {} is in optional mode, but the late write has reached it without a token, so nothing was checked.
 Start the command with `fencegate run`. If you have, its driver, a pooler or sudo has dropped the token.
 docs/unchanged-job.md says how to pass PGOPTIONS on with each driver.",
-            row.table
+            row.source.table
         ));
     }
-    let (_, first_table) = split_schema(&rows.first()?.table);
+    let (_, first_table) = split_schema(&rows.first()?.source.table);
     let fence = first_table.replace('"', "");
-    let schemas: BTreeSet<_> = rows.iter().map(|row| split_schema(&row.table).0).collect();
+    let schemas: BTreeSet<_> = rows.iter().map(|row| split_schema(&row.source.table).0).collect();
     let protections: Vec<_> = schemas
         .into_iter()
         .map(|schema| {

@@ -1,7 +1,7 @@
 //! The test database of `prove`: triggers that report changes, and locks that stop a write.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -19,7 +19,10 @@ use sqlx::{
 };
 use tokio::time::sleep;
 
-use super::{late_writes::CommittedRow, statement::WriteStatement};
+use super::{
+    committed_row::{CommittedRow, RowSource},
+    statement::WriteStatement,
+};
 use crate::commands::protect::find_table;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,6 +36,7 @@ const LOCK: &str = "pg_advisory_lock($1, key)";
 const UNLOCK: &str = "pg_advisory_unlock($1, key)";
 
 const WRITE_CHANNEL: &str = "fencegate_prove_write";
+const SOURCE_CHANNEL: &str = "fencegate_prove_source";
 const ROW_CHANNEL: &str = "fencegate_prove_row";
 
 const MAX_VIOLATIONS: usize = 10;
@@ -158,6 +162,8 @@ pub struct TestDatabase {
     control: PgListener,
     tables: Vec<i32>,
     columns: Arc<HashSet<String>>,
+    /// The sources that rows refer to, by their ids.
+    sources: HashMap<i64, Arc<RowSource>>,
     /// The sessions that were there before the command first started.
     other_sessions: Vec<i32>,
 }
@@ -270,7 +276,9 @@ impl TestDatabase {
         let mut control = PgListener::connect_with(&pool)
             .await
             .map_err(DatabaseError::from)?;
-        control.listen_all([WRITE_CHANNEL, ROW_CHANNEL]).await?;
+        control
+            .listen_all([WRITE_CHANNEL, SOURCE_CHANNEL, ROW_CHANNEL])
+            .await?;
         sqlx::raw_sql(CONTROL_SETTINGS).execute(&mut control).await?;
         let columns: Vec<String> = sqlx::query_scalar(COLUMNS_QUERY).fetch_all(&mut control).await?;
         let mut database = Self {
@@ -279,6 +287,7 @@ impl TestDatabase {
             control,
             tables: Vec::new(),
             columns: Arc::new(columns.into_iter().collect()),
+            sources: HashMap::new(),
             other_sessions: Vec::new(),
         };
         database.other_sessions = database.new_sessions().await?;
@@ -506,7 +515,11 @@ impl TestDatabase {
             let notification = self.control.recv().await?;
             match (notification.channel(), notification.payload()) {
                 (_, "") => return Ok(()),
-                (ROW_CHANNEL, row) => commits.rows.push(serde_json::from_str(row)?),
+                (SOURCE_CHANNEL, source) => {
+                    let (id, source) = serde_json::from_str(source)?;
+                    self.sources.entry(id).or_insert_with(|| Arc::new(source));
+                }
+                (ROW_CHANNEL, row) => commits.rows.push(CommittedRow::parse(row, &self.sources)?),
                 (_, write) => {
                     let WriteNotification {
                         transaction,
@@ -519,9 +532,8 @@ impl TestDatabase {
         }
     }
 
-    /// Terminates the sessions of all stopped or waiting writes, and drops the triggers. If this fails,
-    /// Postgres drops them when the sessions end.
-    pub async fn close(mut self) {
+    /// Terminates the sessions of all stopped or waiting writes, and drops the triggers.
+    pub async fn close(mut self) -> Result<(), DatabaseError> {
         let statements = format!(
             "select pg_terminate_backend(pid) from pg_locks
               where locktype = 'advisory' and classid::int in ({TABLE_LOCK}, {SESSION_LOCK}) and not granted
@@ -531,8 +543,8 @@ impl TestDatabase {
         let _ = sqlx::raw_sql(AssertSqlSafe(statements))
             .execute(&mut self.control)
             .await;
-        let drop_triggers =
-            sqlx::raw_sql("drop function pg_temp.stop_write(), pg_temp.report_change() cascade");
-        let _ = drop_triggers.execute(&mut *self.triggers).await;
+        let drop_triggers = sqlx::raw_sql(include_str!("drop_triggers.sql"));
+        drop_triggers.execute(&mut *self.triggers).await?;
+        Ok(())
     }
 }

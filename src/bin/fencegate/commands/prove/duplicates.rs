@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{
-    late_writes::{CommittedRow, TriggerOperation},
+    committed_row::{CommittedRow, TriggerOperation},
     trial::Trial,
 };
 
@@ -29,7 +29,7 @@ pub fn find_duplicates(trials: &[Trial], solo_rows: &[CommittedRow]) -> Vec<Comm
             routine.extend(inserted_fingerprints(repeated_inserts(&commits.rows).flatten()));
         }
         for inserts in repeated_inserts(rows) {
-            let sessions: HashSet<_> = inserts.iter().map(|row| row.session).collect();
+            let sessions: HashSet<_> = inserts.iter().map(|row| row.source.session).collect();
             let is_repeated_in_one_session = sessions.len() < inserts.len();
             if !is_repeated_in_one_session {
                 duplicates.push(inserts[1].clone());
@@ -40,13 +40,13 @@ pub fn find_duplicates(trials: &[Trial], solo_rows: &[CommittedRow]) -> Vec<Comm
         row.fingerprint
             .is_some_and(|fingerprint| !routine.contains(&fingerprint))
     });
-    duplicates.sort_by(|a, b| (&a.table, &a.columns).cmp(&(&b.table, &b.columns)));
+    duplicates.sort_by(|a, b| (&a.source.table, &a.columns_json).cmp(&(&b.source.table, &b.columns_json)));
     duplicates
 }
 
 fn inserted_fingerprints<'a>(rows: impl IntoIterator<Item = &'a CommittedRow>) -> HashSet<i64> {
     rows.into_iter()
-        .filter(|row| row.operation == TriggerOperation::Insert)
+        .filter(|row| row.source.operation == TriggerOperation::Insert)
         .filter_map(|row| row.fingerprint)
         .collect()
 }
@@ -61,7 +61,7 @@ fn repeated_inserts<'a>(
             continue;
         };
         let group = groups.entry(fingerprint).or_default();
-        if row.operation == TriggerOperation::Insert {
+        if row.source.operation == TriggerOperation::Insert {
             group.push(row);
         } else {
             group.pop();

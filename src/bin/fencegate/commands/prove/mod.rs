@@ -5,6 +5,7 @@
 
 mod advice;
 mod assignment;
+mod committed_row;
 mod database;
 mod duplicates;
 mod late_writes;
@@ -52,7 +53,8 @@ const DEFAULT_PAUSE: &str = "75s";
         although they may repeat work. Only your own invariant can confirm a verdict: give it with \
         --check. Effects outside the database are not \
         tested.\n\nThe role needs the right to create triggers on the tables, as their owner has. The \
-        triggers are removed at the end, even if `prove` is killed.\n\nExit status: 0 if the command has \
+        triggers are removed at the end. Unless there are thousands of tables, that happens even if \
+        `prove` is killed.\n\nExit status: 0 if the command has \
         passed, 4 if it is unsafe, 3 if the trials could not decide."
 )]
 pub struct ProveCommand {
@@ -94,7 +96,12 @@ impl ProveCommand {
             tested = self.test(&mut database, &mut trials) => Ok(tested),
             Some(signal) = signals.recv() => Err(signal),
         };
-        database.close().await;
+        if let Err(error) = database.close().await {
+            note(&format!(
+                "cannot remove the triggers: {error}. If tables still have fencegate_prove_stop or \
+                 fencegate_prove_report, drop these triggers"
+            ));
+        }
         let verdict = match tested {
             Ok(verdict) => verdict?,
             Err(signal) => return Ok(exit_code(ExitStatusExt::from_raw(signal.as_raw()))),

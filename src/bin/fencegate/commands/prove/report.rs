@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     advice::{Invocation, suggest_check, suggest_protection},
+    committed_row::{CommittedRow, TriggerOperation},
     database::Blocker,
-    late_writes::{CommittedRow, LostUpdate, TriggerOperation, find_lost_update},
+    late_writes::{LostUpdate, find_lost_update},
     trial::{Progress, Trial, is_endless},
     verdict::{ProofVerdict, doubt_about_timing},
 };
@@ -22,20 +23,30 @@ pub struct ProofReport<'a> {
     trials: &'a [Trial],
     has_check: bool,
     /// The late writes that have led to an unsafe verdict.
-    suspects: Vec<CommittedRow>,
+    suspects: Vec<&'a CommittedRow>,
     lost_update: Option<LostUpdate>,
+}
+
+#[derive(Serialize)]
+pub struct ProofJson<'a> {
+    verdict: &'static str,
+    late_writes: Vec<&'a CommittedRow>,
+    lost_update: Option<&'a LostUpdate>,
+    failed_check: Option<&'a [String]>,
+    stopped_before: Vec<String>,
+    doubt: Option<String>,
 }
 
 impl<'a> ProofReport<'a> {
     pub fn new(verdict: &'a ProofVerdict, trials: &'a [Trial], has_check: bool) -> Self {
-        let suspects = match (verdict, trials.last()) {
-            (ProofVerdict::LateWrite, Some(trial)) => trial.harmful_writes().cloned().collect(),
-            (ProofVerdict::CheckFailed(_), Some(trial)) => trial.late_writes().cloned().collect(),
+        let suspects: Vec<_> = match (verdict, trials.last()) {
+            (ProofVerdict::LateWrite, Some(trial)) => trial.harmful_writes().collect(),
+            (ProofVerdict::CheckFailed(_), Some(trial)) => trial.late_writes().collect(),
             _ => Vec::new(),
         };
         let lost_update = trials
             .last()
-            .and_then(|trial| find_lost_update(&suspects, &trial.during_pause.rows));
+            .and_then(|trial| find_lost_update(suspects.iter().copied(), &trial.during_pause.rows));
         Self {
             verdict,
             trials,
@@ -45,23 +56,22 @@ impl<'a> ProofReport<'a> {
         }
     }
 
-    pub fn json(&self) -> Value {
+    pub fn json(&self) -> ProofJson<'_> {
         let (verdict, doubt, failed_check) = match self.verdict {
             ProofVerdict::Passed => ("passed", None, None),
             ProofVerdict::Undecided(doubt) => ("undecided", Some(doubt.clone()), None),
             ProofVerdict::Duplicates(rows) => ("undecided", Some(describe_duplicates(rows)), None),
             ProofVerdict::LateWrite => ("unsafe", None, None),
-            ProofVerdict::CheckFailed(rows) => ("unsafe", None, Some(rows)),
+            ProofVerdict::CheckFailed(rows) => ("unsafe", None, Some(rows.as_slice())),
         };
-        let writes: Vec<_> = self.trials.iter().map(|trial| trial.write.to_string()).collect();
-        json!({
-            "verdict": verdict,
-            "late_writes": self.late_writes().collect::<Vec<_>>(),
-            "lost_update": self.lost_update,
-            "failed_check": failed_check,
-            "stopped_before": writes,
-            "doubt": doubt,
-        })
+        ProofJson {
+            verdict,
+            late_writes: self.late_writes().collect(),
+            lost_update: self.lost_update.as_ref(),
+            failed_check,
+            stopped_before: self.trials.iter().map(|trial| trial.write.to_string()).collect(),
+            doubt,
+        }
     }
 
     pub fn text(&self, invocation: &Invocation) -> String {
@@ -105,9 +115,10 @@ impl<'a> ProofReport<'a> {
             .flat_map(|trial| trial.during_pause.rows.iter().chain(&trial.after_pause.rows));
         self.suspects
             .iter()
+            .copied()
             .chain(self.late_writes())
             .chain(all)
-            .find(|row| !row.columns.is_empty())
+            .find(|row| row.has_columns())
             .or_else(|| self.late_writes().next())
     }
 
@@ -215,7 +226,9 @@ fn describe_rows<'a>(
     let mut lines = Vec::new();
     let mut counts = BTreeMap::new();
     for row in rows {
-        let count = counts.entry((&row.table, row.operation)).or_insert(0);
+        let count = counts
+            .entry((&row.source.table, row.source.operation))
+            .or_insert(0);
         *count += 1;
         if *count <= MAX_SHOWN_ROWS {
             lines.push(describe(row));
@@ -230,10 +243,10 @@ fn describe_rows<'a>(
 }
 
 fn describe_row(change: &CommittedRow) -> String {
-    let table = &change.table;
+    let table = &change.source.table;
     let row = change.row.as_deref().unwrap_or(NO_KEY);
-    let values = describe_values(change.columns.iter().map(|(name, [_, new])| (name, new)));
-    match change.operation {
+    let values = describe_values(change.columns().iter().map(|(name, [_, new])| (name, new)));
+    match change.source.operation {
         TriggerOperation::Insert => format!("  insert into {table}: {values}"),
         TriggerOperation::Update if values.is_empty() => format!("  update of {table}, {row}"),
         TriggerOperation::Update => format!("  update of {table}, {row}: {values}"),

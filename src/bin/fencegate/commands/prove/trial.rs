@@ -12,8 +12,9 @@ use tokio::{process::Command, time::sleep};
 
 use super::{
     ProveCommand,
+    committed_row::CommittedRow,
     database::{Blocker, Commits, POLL_INTERVAL, StoppedSession, StoppedWrite, TestDatabase, WaitingWrite},
-    late_writes::{CommittedRow, find_lost_update},
+    late_writes::find_lost_update,
     statement::WriteStatement,
 };
 use crate::{args::values::format_duration, output::note, run::job::Job};
@@ -132,7 +133,7 @@ impl Trial {
         let rows = self
             .stopped_rows()
             .filter(|row| row.why_harmless(self.initial_scans).is_none());
-        find_lost_update(&rows.cloned().collect::<Vec<_>>(), &self.during_pause.rows).is_some()
+        find_lost_update(rows, &self.during_pause.rows).is_some()
     }
 
     /// Returns the writes of each transaction that has committed since the stop.

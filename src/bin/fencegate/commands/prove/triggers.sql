@@ -1,5 +1,5 @@
 -- Triggers of `fencegate prove`. Their functions are temporary, so Postgres drops both when the session that
--- created them ends, for whatever reason.
+-- created them ends, for whatever reason, unless they are too many for one transaction: see drop_triggers.sql.
 --
 -- They report with notifications, which Postgres delivers only if their transaction commits, in the order of
 -- the commits. The stopped transaction shows its state before that by advisory locks of the class 741103.
@@ -69,8 +69,8 @@ begin
 end;
 $$;
 
--- Reports a changed row. The arguments are the columns of the primary key, and those that the
--- fingerprint leaves out.
+-- Reports a changed row, and before it its source: what the rows of a statement have in common. The arguments
+-- are the columns of the primary key, and those that the fingerprint leaves out.
 create function pg_temp.report_change() returns trigger
     language plpgsql set search_path = pg_catalog
 as $$
@@ -82,6 +82,8 @@ declare
     content jsonb := nullif(coalesce(new_row, old_row) - tg_argv[1]::text[], '{}');
     context text;
     statement text;
+    source jsonb;
+    source_id bigint;
     change jsonb;
 begin
     if scans is not null then
@@ -96,30 +98,36 @@ begin
             substring(context from 'SQL statement "(.*?)"\n(?:PL/|SQL statement "|SQL function ")'),
             current_query());
     end if;
-    change := jsonb_build_object(
+    source := jsonb_build_object(
         'table', root,
         'session', pg_backend_pid(),
-        'fingerprint', case when tg_op <> 'UPDATE' then hashtextextended(content::text, root::bigint) end,
         'operation', lower(tg_op),
         'key', tg_argv[0]::text[],
-        'row', (select string_agg(k.name || ' ' || left(coalesce(new_row, old_row) ->> k.name, 60), ', ')
-                  from unnest(tg_argv[0]::text[]) k (name)),
-        'old_version', case when tg_op <> 'INSERT' then format('%s %s', tg_relid, old.ctid) end,
-        'new_version', case when tg_op <> 'DELETE' then format('%s %s', tg_relid, new.ctid) end,
         -- A part of a statement could look harmless although the whole is not.
         'statement', case when octet_length(statement) <= 3000 then statement else '' end,
         'scans', scans,
         -- The arguments are those of sql/protections/trigger_arguments.sql.
         'lacks_token', coalesce(current_setting('fencegate.token', true), '') = '' and exists (
-            select from pg_trigger t where t.tgrelid = tg_relid and t.tgargs = E'any\\000\\000optional\\000'),
-        'columns', (
-            select coalesce(jsonb_object_agg(c.name, array[left(c.before, 60), left(c.after, 60)]), '{}')
-              from (select k.name, old_row ->> k.name as before, new_row ->> k.name as after
-                      from jsonb_object_keys(coalesce(new_row, old_row)) k (name)
-                     where old_row -> k.name is distinct from new_row -> k.name limit 20) c));
+            select from pg_trigger t where t.tgrelid = tg_relid and t.tgargs = E'any\\000\\000optional\\000'));
+    source_id := hashtextextended(source::text, 0);
+    -- Postgres delivers equal notifications of a transaction only once.
+    perform pg_notify('fencegate_prove_source', jsonb_build_array(source_id, source)::text);
+
+    -- In the order of RowNotification.
+    change := jsonb_build_array(
+        source_id,
+        case when tg_op <> 'UPDATE' then hashtextextended(content::text, root::bigint) end,
+        case when tg_op <> 'INSERT' then hashtextextended(old.ctid::text, tg_relid::bigint) end,
+        case when tg_op <> 'DELETE' then hashtextextended(new.ctid::text, tg_relid::bigint) end,
+        (select string_agg(k.name || ' ' || left(coalesce(new_row, old_row) ->> k.name, 60), ', ')
+           from unnest(tg_argv[0]::text[]) k (name)),
+        (select coalesce(jsonb_object_agg(c.name, array[left(c.before, 60), left(c.after, 60)]), '{}')
+           from (select k.name, old_row ->> k.name as before, new_row ->> k.name as after
+                   from jsonb_object_keys(coalesce(new_row, old_row)) k (name)
+                  where old_row -> k.name is distinct from new_row -> k.name limit 20) c));
     -- Postgres refuses longer notifications.
     if octet_length(change::text) >= 8000 then
-        change := change || '{"columns": {}}';
+        change := jsonb_set(change, '{-1}', '{}');
     end if;
     perform pg_notify('fencegate_prove_row', change::text);
     return null;

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 
 use super::{
     assignment::{Effect, assignments},
+    committed_row::{CommittedRow, TriggerOperation},
     database::Blocker,
-    late_writes::{CommittedRow, TriggerOperation},
+    late_writes::repeats_any,
     trial::{Progress, Trial},
 };
 use crate::exit_status::ExitStatus;
@@ -81,13 +82,10 @@ pub fn doubt_about_takeover(trial: &Trial, earlier: &[Trial]) -> Option<String> 
 /// Returns why a pause at a slightly different moment could do harm, although this one has not.
 pub fn doubt_about_timing(trial: &Trial) -> Option<&'static str> {
     if trial.progress != Progress::TookOver {
-        return trial
-            .other_rows()
-            .any(|row| trial.stopped_rows().any(|own| row.repeats(own)))
-            .then_some(
-                "the other copy waited for a lock, and then wrote the same values. It may have read the row \
+        return repeats_any(trial.other_rows(), trial.stopped_rows()).then_some(
+            "the other copy waited for a lock, and then wrote the same values. It may have read the row \
              before it waited. Add --check to decide",
-            );
+        );
     }
     if trial.stopped_rows().next().is_some() {
         return None;
@@ -115,8 +113,9 @@ pub fn doubt_about_new_rows(trial: &Trial) -> Option<&'static str> {
     let mut theirs = trial.during_pause.rows.iter();
     let has_missed_rows = !stopped.is_insert()
         && committed.any(|write| write.session == stopped.session && write.is_like(stopped))
-        && !trial.stopped_rows().any(|row| row.table == stopped.table)
-        && theirs.any(|row| row.table == stopped.table && row.operation == TriggerOperation::Insert);
+        && !trial.stopped_rows().any(|row| row.source.table == stopped.table)
+        && theirs
+            .any(|row| row.source.table == stopped.table && row.source.operation == TriggerOperation::Insert);
     has_missed_rows.then_some(
         "a late statement was accepted and changed nothing, but it could not see the rows that the other \
          copy had inserted. If its condition can match such rows, the command is unsafe",
