@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-use comfy_table::Table;
+use comfy_table::{ColumnConstraint, Table, Width};
 pub use fencegate::internal::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE};
 use fencegate::{client::HolderInfo, internal::text::for_terminal};
 use serde::Serialize;
@@ -41,7 +41,13 @@ pub struct OutputArgs {
 impl OutputArgs {
     /// Prints a value in the chosen format.
     pub fn print(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
-        print_line(&self.render(json, text)?)
+        if !self.is_json() {
+            return print_line(&text());
+        }
+        let mut printer = ChunkPrinter::default();
+        serde_json::to_writer_pretty(&mut printer, json)?;
+        printer.write_all(b"\n")?;
+        Ok(printer.flush()?)
     }
 
     pub fn render(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<String> {
@@ -60,9 +66,34 @@ impl OutputArgs {
 /// Prints a text and a line break, or nothing if the text is empty. Control characters other than line
 /// breaks and tabs do not reach the terminal.
 pub fn print_line(text: &str) -> anyhow::Result<()> {
-    match text {
-        "" => Ok(()),
-        text => print_bytes(format!("{}\n", for_terminal(text)).as_bytes()),
+    if text.is_empty() {
+        return Ok(());
+    }
+    let mut printer = ChunkPrinter::default();
+    for line in text.split_inclusive('\n').chain(["\n"]) {
+        printer.write_all(line.as_bytes())?;
+    }
+    Ok(printer.flush()?)
+}
+
+/// Prints a long text without a copy of all of it. Each write must consist of whole characters.
+#[derive(Default)]
+struct ChunkPrinter(Vec<u8>);
+
+impl Write for ChunkPrinter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        const CHUNK_BYTES: usize = 64 * 1024;
+        self.0.extend_from_slice(bytes);
+        if self.0.len() >= CHUNK_BYTES {
+            self.flush()?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let printed = print_bytes(for_terminal(&String::from_utf8_lossy(&self.0)).as_bytes());
+        self.0.clear();
+        printed.map_err(io::Error::other)
     }
 }
 
@@ -111,22 +142,48 @@ pub fn table_without_empty<const N: usize>(
     optional: &[&str],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let rows: Vec<_> = rows.into_iter().collect();
-    let is_shown = |&index: &usize| {
-        !optional.contains(&headings[index]) || rows.iter().any(|row| !row[index].is_empty())
-    };
-    let shown: Vec<_> = (0..N).filter(is_shown).collect();
-    let mut table = Table::new();
-    table.set_header(shown.iter().map(|&index| headings[index]));
-    table.add_rows(
-        rows.iter()
-            .map(|row| shown.iter().map(|&index| &row[index]).collect::<Vec<_>>()),
-    );
-    if table.is_empty() {
-        String::new()
-    } else {
-        format_table(table)
+    // A `Table` needs more than a kilobyte for each row. So each row is kept as one string, and only a
+    // chunk of them is formatted at a time.
+    const CHUNK_ROWS: usize = 1000;
+    const SEPARATOR: &str = "\0";
+    let mut is_shown = headings.map(|heading| !optional.contains(&heading));
+    let mut lines = vec![headings.join(SEPARATOR)];
+    for row in rows {
+        for (is_shown, cell) in is_shown.iter_mut().zip(&row) {
+            *is_shown |= !cell.is_empty();
+        }
+        lines.push(
+            row.map(|cell| cell.replace(SEPARATOR, "\u{fffd}"))
+                .join(SEPARATOR),
+        );
     }
+    if lines.len() == 1 {
+        return String::new();
+    }
+    let tables = lines.chunks(CHUNK_ROWS).map(|chunk| {
+        let mut table = Table::new();
+        for line in chunk {
+            let cells = line.split(SEPARATOR).zip(is_shown);
+            table.add_row(cells.filter_map(|(cell, is_shown)| is_shown.then_some(cell)));
+        }
+        table
+    });
+    let mut widths = [0; N];
+    for table in tables.clone() {
+        for (widest, width) in widths.iter_mut().zip(table.column_max_content_widths()) {
+            *widest = width.max(*widest);
+        }
+    }
+    let minimum =
+        |width: u16| ColumnConstraint::LowerBoundary(Width::Fixed(width.saturating_add(COLUMN_GAP)));
+    let mut text = String::new();
+    for mut table in tables {
+        table.set_constraints(widths.map(minimum));
+        text += &format_table(table);
+        text.push('\n');
+    }
+    text.pop();
+    text
 }
 
 /// Formats names and values, without those that are `None`.
@@ -147,10 +204,12 @@ pub fn format_time(time: Option<&str>) -> String {
         .map_or(time.into(), |(seconds, _)| format!("{seconds}Z"))
 }
 
+const COLUMN_GAP: u16 = 2;
+
 fn format_table(mut table: Table) -> String {
     table.load_style(comfy_table::presets::NOTHING);
     for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
+        column.set_padding((0, COLUMN_GAP));
     }
     table.trim_fmt()
 }
