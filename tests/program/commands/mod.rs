@@ -5,6 +5,7 @@ mod doctor;
 mod doctor_and_serve;
 mod history;
 mod incidents;
+mod large_schemas;
 mod leases;
 mod optional_mode;
 mod protected_tables;
