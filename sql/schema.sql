@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 95;
+    revision constant int := 96;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1368,7 +1368,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 95$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 96$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -6072,9 +6072,10 @@ create or replace function fencegate.protection_of(
 as $$
 begin
     -- The inner query is slow to start, and most partitions have no row.
-    if exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace
-                 join fencegate.protected_table p on (p.schema_name, p.table_name) = (n.nspname, c.relname)
-                where c.oid = target
+    if exists (select from fencegate.protected_table p
+                where (p.schema_name, p.table_name) = (
+                    select n.nspname, c.relname from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                     where c.oid = target)
                union all
                select from fencegate.protected_table p where p.relation = target) then
         select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode), p.operations

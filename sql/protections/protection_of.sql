@@ -9,9 +9,10 @@ create or replace function fencegate.protection_of(
 as $$
 begin
     -- The inner query is slow to start, and most partitions have no row.
-    if exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace
-                 join fencegate.protected_table p on (p.schema_name, p.table_name) = (n.nspname, c.relname)
-                where c.oid = target
+    if exists (select from fencegate.protected_table p
+                where (p.schema_name, p.table_name) = (
+                    select n.nspname, c.relname from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                     where c.oid = target)
                union all
                select from fencegate.protected_table p where p.relation = target) then
         select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode), p.operations
