@@ -176,7 +176,11 @@ pub fn table_without_empty<const N: usize>(
     }
     let minimum =
         |width: u16| ColumnConstraint::LowerBoundary(Width::Fixed(width.saturating_add(COLUMN_GAP)));
-    let mut text = String::new();
+    let line_width: usize = widths
+        .iter()
+        .map(|&width| usize::from(width) + usize::from(COLUMN_GAP))
+        .sum();
+    let mut text = String::with_capacity(lines.len() * line_width);
     for mut table in tables {
         table.set_constraints(widths.map(minimum));
         text += &format_table(table);
