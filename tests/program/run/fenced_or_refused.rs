@@ -275,9 +275,9 @@ async fn slow_pooler_is_waited_for_and_refused() {
         &format!("postgres://postgres@{}/postgres", proxy.addr()),
     );
     let mut run = terminal.start(&format!("{RUN} echo ran"));
-    // The first login makes two attempts before it fails, and the third finds the server slow.
+    // The first login fails, the second finds the server slow, and the third is patient.
     eventually(CONDITION_TIMEOUT, async || {
-        logins.load(Ordering::Relaxed) > 3 || run.ended().is_some()
+        logins.load(Ordering::Relaxed) >= 3 || run.ended().is_some()
     })
     .await;
     proxy.resume();
@@ -294,7 +294,12 @@ async fn url_that_only_the_job_can_use_is_reported_if_it_matters() {
     let (backend, mut session, mut terminal) = open("").await;
     terminal.set("FENCEGATE_STORE", &backend.url);
     let unknown_role = backend.url.replace("postgres@", "only_in_the_container@");
-    let run = |url: &str| terminal.run(&format!("DATABASE_URL='{url}' {RUN} echo ran 2>&1"));
+    // After a success, `run` would also report that the token has never arrived.
+    let run = |url: &str| {
+        terminal.run(&format!(
+            "DATABASE_URL='{url}' {RUN} sh -c 'echo ran; exit 3' 2>&1; test $? = 3"
+        ))
+    };
     let output = run(&unknown_role);
     assert!(
         output.contains("cannot check") && output.ends_with("ran\n"),
