@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 96;
+    revision constant int := 97;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1368,7 +1368,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 96$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 97$$;
 
 
 -- sql/arrivals/has_arrived.sql
@@ -5291,7 +5291,7 @@ execute $file$
 -- Returns whether a table without triggers is left unprotected on purpose, by its own name or that of a
 -- parent.
 create or replace function fencegate.is_exempt(relation regclass) returns boolean
-    language plpgsql stable set search_path = pg_catalog, pg_temp
+    language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 begin
     return not exists (select from fencegate.own_triggers(relation)) and exists (
@@ -5947,7 +5947,7 @@ execute $file$
 -- table has another protection, or is exempt, and null if it has been dropped. A table that has the mode
 -- already keeps its operations.
 create or replace function fencegate.make_optional(target regclass) returns boolean
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
     all_operations constant text[] := '{insert,update,delete}';

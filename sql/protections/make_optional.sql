@@ -2,7 +2,7 @@
 -- table has another protection, or is exempt, and null if it has been dropped. A table that has the mode
 -- already keeps its operations.
 create or replace function fencegate.make_optional(target regclass) returns boolean
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
     all_operations constant text[] := '{insert,update,delete}';
