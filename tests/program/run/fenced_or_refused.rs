@@ -272,7 +272,7 @@ async fn slow_pooler_is_waited_for_and_refused() {
     terminal.set("FENCEGATE_STORE", &backend.url);
     terminal.set(
         "DATABASE_URL",
-        &format!("postgres://postgres@{}/postgres", proxy.addr()),
+        &format!("postgres://postgres@{}/postgres?connect_timeout=2", proxy.addr()),
     );
     let mut run = terminal.start(&format!("{RUN} echo ran"));
     // The first login fails, the second finds the server slow, and the third is patient.
