@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 97;
+    revision constant int := 98;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -193,6 +193,7 @@ as $$
         ('claim_idempotency_key', 'key'),
         ('clock', ''),
         ('complete', 'fence,token'),
+        ('complete_hash', 'prefix'),
         ('complete_run', 'fence,hash'),
         ('condition_column', 'relation,trigger'),
         ('copied_protections', ''),
@@ -294,7 +295,7 @@ as $$
         ('lock_for_removal', 'tables'),
         ('lock_tables', 'tables,modes'),
         ('lock_token', 'holder'),
-        ('login_hash', ''),
+        ('login_hashes', ''),
         ('longest_lock_wait', ''),
         ('lost_protections', ''),
         ('make_optional', 'target'),
@@ -1368,8 +1369,22 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 97$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 98$$;
 
+
+-- sql/arrivals/complete_hash.sql
+execute $file$
+-- Returns the hash of the current token that begins with these nine bytes, or null.
+create or replace function fencegate.complete_hash(prefix bytea) returns bytea
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
+as $$
+begin
+    return (select t.holder from fencegate.current_token t
+             where length(prefix) = 9 and t.holder between prefix and prefix || decode(repeat('ff', 23), 'hex')
+             limit 1);
+end;
+$$;
+$file$;
 
 -- sql/arrivals/has_arrived.sql
 execute $file$
@@ -1391,7 +1406,8 @@ declare
     hash bytea := fencegate.token_hash(token);
 begin
     return exists (select from pg_stat_activity a
-                    where a.application_name = 'fencegate:' || encode(hash, 'base64'))
+                    where a.application_name ^@ 'fencegate:'
+                      and strpos(a.application_name, encode(substr(hash, 1, 9), 'base64')) > 0)
         or exists (select from fencegate.writers(fencegate.token_lock(hash)));
 end;
 $$;
@@ -1411,28 +1427,35 @@ as $$
 $$;
 $file$;
 
--- sql/arrivals/login_hash.sql
+-- sql/arrivals/login_hashes.sql
 execute $file$
--- Returns the token's hash with which this session has logged in, or null. `fencegate run` puts `fencegate:`
--- and the hash in Base64 into PGAPPNAME, which reaches Postgres even if a program replaces or ignores
+-- Returns the hashes of the tokens with which this session has logged in. `fencegate run` puts `fencegate:`
+-- and its token's hash in Base64 into PGAPPNAME, which reaches Postgres even if a program replaces or ignores
 -- PGOPTIONS. Other sessions can read the hash, but no table accepts it in place of a missing token.
+--
+-- A name has only 63 bytes, so under nested runs it lists the first nine bytes of each hash, with commas. If
+-- no current token begins with them, they are returned as they are, and match no fence.
 --
 -- A name that was set after the login does not count, because PgBouncer 1.18 leaves one client's name to the
 -- next client that has none.
-create or replace function fencegate.login_hash() returns bytea
+create or replace function fencegate.login_hashes() returns bytea[]
     language plpgsql volatile
 as $$
 declare
     name text := current_setting('application_name');
+    is_single boolean := length(name) = 54 and name ~ '^fencegate:[A-Za-z0-9+/]+=$';
 begin
-    if not (name ^@ 'fencegate:' and length(name) = 54 and name ~ '^fencegate:[A-Za-z0-9+/]+=$') then
-        return null;
+    if not is_single and name || ',' !~ '^fencegate:([A-Za-z0-9+/]{12},)+$' then
+        return '{}';
     -- A reset shows the value of the login, at a fraction of the cost of pg_settings.
     elsif set_config('application_name', null, true) <> name then
         name := set_config('application_name', name, true);
-        return null;
+        return '{}';
+    elsif is_single then
+        return array[decode(substr(name, 11), 'base64')];
     end if;
-    return decode(substr(name, 11), 'base64');
+    return array(select coalesce(fencegate.complete_hash(prefix), prefix)
+                   from string_to_table(substr(name, 11), ',') word, decode(word, 'base64') prefix);
 end;
 $$;
 $file$;
@@ -1456,7 +1479,7 @@ begin
           from (select fencegate.token_hash(t)
                   from string_to_table(current_setting('fencegate.token', true), ' ') t
                 union
-                select fencegate.login_hash()) h (hash)
+                select unnest(fencegate.login_hashes())) h (hash)
     loop
         continue when fence is null;
         -- In a serializable transaction, this read could cause 40001. fencegate.watch_job deletes duplicates.
@@ -5644,7 +5667,7 @@ as $$
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
                 where w.name like 'fencegate\_move%') end
     union all
-    -- In optional mode, triggers that fire for statements do not see a fencegate.login_hash.
+    -- In optional mode, triggers that fire for statements do not see the fencegate.login_hashes.
     select p.relation, p.fence, p.fence_column, p.mode, statement.operations
       from fencegate.present_protections() p, fencegate.own_triggers(p.relation) t,
            lateral (select array(
@@ -7551,11 +7574,11 @@ $file$;
 execute $file$
 -- Applies fencegate.admits to each token of this transaction, for a table in optional mode: each must be the
 -- current token of its fence, whichever fence that is. The tokens are those of the setting fencegate.token,
--- and the one of fencegate.login_hash.
+-- and those of fencegate.login_hashes.
 --
--- Returns the tokens that it has not admitted. An empty word stands for the login's hash, and `required` for
--- a missing token. As a role's default for the setting, that word makes a missing token an error: PGOPTIONS
--- replaces the default, and fencegate.enter adds to it.
+-- Returns the tokens that it has not admitted. An empty word stands for a hash of the login, and `required`
+-- for a missing token. As a role's default for the setting, that word makes a missing token an error:
+-- PGOPTIONS replaces the default, and fencegate.enter adds to it.
 --
 -- An admitted token stays current until the transaction ends, so each is checked only once. A rollback to a
 -- savepoint gives up the token's lock, and resets fencegate.checked_tokens, too. A session can forge that
@@ -7564,11 +7587,11 @@ create or replace function fencegate.admit_tokens() returns text[]
     language plpgsql volatile
 as $$
 declare
-    -- The space tells a checked transaction that has only the login's hash from an unchecked one.
+    -- The space tells a checked transaction that has only the login's hashes from an unchecked one.
     tokens text := coalesce(current_setting('fencegate.token', true), '') || ' ';
     checked text := nullif(current_setting('fencegate.checked_tokens', true), '');
     unchecked text := tokens;
-    login_hash bytea;
+    login_hashes bytea[] := '{}';
     token text;
     hash bytea;
     fence text;
@@ -7582,24 +7605,26 @@ begin
     elsif right(tokens, length(checked) + 1) = ' ' || checked then
         unchecked := left(tokens, -length(checked) - 1);
     elsif current_setting('application_name') ^@ 'fencegate:' then
-        login_hash := fencegate.login_hash();
+        login_hashes := fencegate.login_hashes();
     end if;
-    if tokens = 'required ' and login_hash is null then
+    if tokens = 'required ' and login_hashes = '{}' then
         return '{required}';
     end if;
 
-    -- The list ends with an empty word. That stands for the login's hash, unless a token has had this hash.
+    -- The list ends with an empty word. That stands for the login's hashes that no token has had.
     foreach token in array string_to_array(unchecked, ' ') loop
-        continue when token = 'required' or token = '' and login_hash is null;
-        hash := case token when '' then login_hash else fencegate.token_hash(token) end;
-        login_hash := nullif(login_hash, hash);
-        if current_setting('fencegate.arrival', true) = 'pending'
-           or token = '' and current_setting('fencegate.arrival', true) is distinct from 'recorded' then
-            is_done := fencegate.record_arrival() is null;
-        end if;
-        fence := fencegate.fence_of_token(hash);
-        continue when fence is not null and fencegate.admits(fence, hash);
-        refused := refused || token;
+        continue when token = 'required';
+        foreach hash in array case token when '' then login_hashes else array[fencegate.token_hash(token)] end
+        loop
+            login_hashes := array_remove(login_hashes, hash);
+            if current_setting('fencegate.arrival', true) = 'pending'
+               or token = '' and current_setting('fencegate.arrival', true) is distinct from 'recorded' then
+                is_done := fencegate.record_arrival() is null;
+            end if;
+            fence := fencegate.fence_of_token(hash);
+            continue when fence is not null and fencegate.admits(fence, hash);
+            refused := refused || token;
+        end loop;
     end loop;
     if refused = '{}' then
         checked := set_config('fencegate.checked_tokens', tokens, true);
@@ -7658,8 +7683,7 @@ $file$;
 
 -- sql/tables/check_login_hash.sql
 execute $file$
--- Decides about a write whose fencegate.login_hash was not admitted, as fencegate.check_write does for a
--- token.
+-- Decides about a write under one of the fencegate.login_hashes, as fencegate.check_write does for a token.
 create or replace function fencegate.check_login_hash(fence text, hash bytea, relation oid) returns void
     language plpgsql volatile
 as $$
@@ -7668,7 +7692,7 @@ declare
     -- As in fencegate.check_write.
     is_done boolean;
 begin
-    if fencegate.is_lifted(relation)
+    if fencegate.admits(fence, hash) or fencegate.is_lifted(relation)
        or fencegate.wait_for_renewal(fence, hash) and fencegate.admits(fence, hash) then
         return;
     end if;
@@ -7702,16 +7726,19 @@ begin
             end if;
             return;
         end if;
-        hash := case token when '' then fencegate.login_hash() else fencegate.token_hash(token) end;
-        fence := fencegate.fence_of_token(hash);
-        -- With a fence, that has just changed hands, or its lease awaits a renewal.
-        if fence is not null and token = '' then
-            is_done := fencegate.check_login_hash(fence, hash, relation) is null;
-        elsif fence is not null then
-            is_done := fencegate.check_write(fence, relation, false) is null;
-        elsif not fencegate.is_lifted(relation) then
-            is_done := fencegate.refuse('unknown', null, token, null, relation::regclass::text) is null;
-        end if;
+        foreach hash in array case token when '' then fencegate.login_hashes()
+                                         else array[fencegate.token_hash(token)] end
+        loop
+            fence := fencegate.fence_of_token(hash);
+            -- With a fence, that has just changed hands, or its lease awaits a renewal.
+            if fence is not null and token = '' then
+                is_done := fencegate.check_login_hash(fence, hash, relation) is null;
+            elsif fence is not null then
+                is_done := fencegate.check_write(fence, relation, false) is null;
+            elsif not fencegate.is_lifted(relation) then
+                is_done := fencegate.refuse('unknown', null, token, null, relation::regclass::text) is null;
+            end if;
+        end loop;
     end loop;
 end;
 $$;
@@ -7911,7 +7938,7 @@ $file$;
 -- sql/tables/nothing_to_check_at.sql
 execute $file$
 -- The first shortcut of optional mode: see fencegate.row_condition. Returns the start of this statement if
--- the session has neither a token nor a fencegate.login_hash, or if fencegate.admit_tokens has admitted them
+-- the session has neither a token nor fencegate.login_hashes, or if fencegate.admit_tokens has admitted them
 -- in this transaction. Otherwise it returns null.
 --
 -- This is all that a writer without a token pays for, so it has no `set` clause, and qualifies its names.
@@ -8382,7 +8409,7 @@ begin
             cause := format('token %s is stale, or from another database', number);
             advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
                       'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
-        -- The session has only a fencegate.login_hash.
+        -- The session has only fencegate.login_hashes.
         elsif tokens = '' then
             cause := 'the token of `fencegate run` is stale, or from another database';
             advice := 'Start the job again. If you hold no lock, this process may have inherited the '

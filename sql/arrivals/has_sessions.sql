@@ -7,7 +7,8 @@ declare
     hash bytea := fencegate.token_hash(token);
 begin
     return exists (select from pg_stat_activity a
-                    where a.application_name = 'fencegate:' || encode(hash, 'base64'))
+                    where a.application_name ^@ 'fencegate:'
+                      and strpos(a.application_name, encode(substr(hash, 1, 9), 'base64')) > 0)
         or exists (select from fencegate.writers(fencegate.token_lock(hash)));
 end;
 $$;

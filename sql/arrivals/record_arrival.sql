@@ -15,7 +15,7 @@ begin
           from (select fencegate.token_hash(t)
                   from string_to_table(current_setting('fencegate.token', true), ' ') t
                 union
-                select fencegate.login_hash()) h (hash)
+                select unnest(fencegate.login_hashes())) h (hash)
     loop
         continue when fence is null;
         -- In a serializable transaction, this read could cause 40001. fencegate.watch_job deletes duplicates.

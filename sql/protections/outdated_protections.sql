@@ -32,7 +32,7 @@ as $$
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
                 where w.name like 'fencegate\_move%') end
     union all
-    -- In optional mode, triggers that fire for statements do not see a fencegate.login_hash.
+    -- In optional mode, triggers that fire for statements do not see the fencegate.login_hashes.
     select p.relation, p.fence, p.fence_column, p.mode, statement.operations
       from fencegate.present_protections() p, fencegate.own_triggers(p.relation) t,
            lateral (select array(

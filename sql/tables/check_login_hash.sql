@@ -1,5 +1,4 @@
--- Decides about a write whose fencegate.login_hash was not admitted, as fencegate.check_write does for a
--- token.
+-- Decides about a write under one of the fencegate.login_hashes, as fencegate.check_write does for a token.
 create or replace function fencegate.check_login_hash(fence text, hash bytea, relation oid) returns void
     language plpgsql volatile
 as $$
@@ -8,7 +7,7 @@ declare
     -- As in fencegate.check_write.
     is_done boolean;
 begin
-    if fencegate.is_lifted(relation)
+    if fencegate.admits(fence, hash) or fencegate.is_lifted(relation)
        or fencegate.wait_for_renewal(fence, hash) and fencegate.admits(fence, hash) then
         return;
     end if;

@@ -1,5 +1,5 @@
 -- The first shortcut of optional mode: see fencegate.row_condition. Returns the start of this statement if
--- the session has neither a token nor a fencegate.login_hash, or if fencegate.admit_tokens has admitted them
+-- the session has neither a token nor fencegate.login_hashes, or if fencegate.admit_tokens has admitted them
 -- in this transaction. Otherwise it returns null.
 --
 -- This is all that a writer without a token pays for, so it has no `set` clause, and qualifies its names.

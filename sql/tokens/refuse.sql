@@ -41,7 +41,7 @@ begin
             cause := format('token %s is stale, or from another database', number);
             advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
                       'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
-        -- The session has only a fencegate.login_hash.
+        -- The session has only fencegate.login_hashes.
         elsif tokens = '' then
             cause := 'the token of `fencegate run` is stale, or from another database';
             advice := 'Start the job again. If you hold no lock, this process may have inherited the '

@@ -45,6 +45,11 @@ impl OuterLeases {
         self.0.into_iter().rev()
     }
 
+    /// Returns the tokens, the innermost last.
+    pub fn tokens(&self) -> impl DoubleEndedIterator<Item = &Token> {
+        self.0.iter().map(|(_, token)| token)
+    }
+
     /// Returns the names of the fences, with commas between them; an empty text without an outer run.
     pub fn fences(&self) -> String {
         let fences: Vec<_> = self.0.iter().map(|lease| lease.0.as_str()).collect();
@@ -67,7 +72,7 @@ impl OuterLeases {
 
     /// Formats all tokens as the value of the setting `fencegate.token`.
     pub fn expose_tokens(&self) -> String {
-        let tokens: Vec<_> = self.0.iter().map(|(_, token)| token.expose()).collect();
+        let tokens: Vec<_> = self.tokens().map(Token::expose).collect();
         tokens.join(" ")
     }
 }

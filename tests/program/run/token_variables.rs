@@ -32,6 +32,26 @@ async fn step_with_its_own_options_is_fenced() {
 }
 
 #[tokio::test]
+async fn step_with_its_own_options_is_fenced_by_each_of_nested_runs() {
+    let (_backend, mut session, terminal) = open("create table bill (n int)").await;
+    let fences = ["billing", "second", "third", "fourth"];
+    let runs = fences.map(|fence| format!("fencegate run {fence} --grace 1h --"));
+    let (runs, step) = (runs.join(" "), format!("PGOPTIONS='-c geqo=off' {INSERT}"));
+    std::fs::write(terminal.file("healthy"), &step).unwrap();
+    assert_eq!(terminal.run(&format!("{runs} sh healthy 2>&1")), "");
+    for fence in fences {
+        let script = format!("trap '' TERM; fencegate lease release {fence} --force; {step}");
+        std::fs::write(terminal.file("stale"), script).unwrap();
+        let error = terminal.run(&format!("! {runs} sh stale 2>&1"));
+        assert!(
+            error.contains("the token of `fencegate run` is stale"),
+            "{fence}: {error}"
+        );
+    }
+    assert_eq!(session.run("table bill").await, Ok(1));
+}
+
+#[tokio::test]
 async fn users_variables_are_kept_and_only_optional_tables_need_more() {
     let (_backend, mut session, mut terminal) = open("").await;
     let [options, name, java] = variables(&terminal, RUN);

@@ -49,7 +49,7 @@ impl CommandRequest<'_> {
             None
         } else {
             let tables = database.check_before_command(self.store_url.as_deref()).await?;
-            token_variables::set(&mut command, token, leases, tables)
+            token_variables::set(&mut command, leases, tables)
         };
         Ok(FencedCommand {
             command,

@@ -3,20 +3,24 @@
 //! | variable | contents | read by |
 //! | --- | --- | --- |
 //! | `PGOPTIONS` | all tokens | most drivers, unless the program has `options` of its own |
-//! | `PGAPPNAME` | the hash of the innermost token, for optional mode | most drivers, and postgres.js |
+//! | `PGAPPNAME` | the hashes of the tokens, for optional mode | most drivers, and postgres.js |
 //! | `JAVA_TOOL_OPTIONS` | a folder with both, as the defaults of pgjdbc | Java |
 
 use std::{ffi::OsString, io, os::unix::fs::PermissionsExt, path::Path};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use fencegate::{Token, internal::lease::OuterLeases};
+use fencegate::internal::lease::OuterLeases;
 use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::environment;
 
-/// `sql/arrivals/login_hash.sql` reads a name with this prefix.
+/// `sql/arrivals/login_hashes.sql` reads a name with this prefix.
 const NAME_PREFIX: &str = "fencegate:";
+
+/// The 63 bytes of a name have room for this many hashes, each cut to [`SHORT_HASH_BYTES`].
+const MAX_HASHES: usize = 4;
+const SHORT_HASH_BYTES: usize = 9;
 
 /// Whether the command's database has tables in optional mode.
 #[derive(Clone, Copy, PartialEq)]
@@ -31,12 +35,7 @@ pub enum OptionalTables {
 }
 
 /// Sets the variables. Returns the folder for Java, which must exist for as long as the command runs.
-pub fn set(
-    command: &mut Command,
-    token: &Token,
-    leases: &OuterLeases,
-    tables: OptionalTables,
-) -> Option<TempDir> {
+pub fn set(command: &mut Command, leases: &OuterLeases, tables: OptionalTables) -> Option<TempDir> {
     let mut options = format!(
         "-c fencegate.token={}",
         leases.expose_tokens().replace(' ', "\\ ")
@@ -52,7 +51,7 @@ pub fn set(
         return None;
     }
 
-    let name = format!("{NAME_PREFIX}{}", STANDARD.encode(token.digest().hash));
+    let name = application_name(leases);
     let present_name = environment::original("PGAPPNAME").unwrap_or_default();
     if present_name.is_empty() || present_name.to_string_lossy().starts_with(NAME_PREFIX) {
         command.env("PGAPPNAME", &name);
@@ -72,6 +71,19 @@ pub fn set(
     );
     command.env("JAVA_TOOL_OPTIONS", java_options);
     Some(folder)
+}
+
+fn application_name(leases: &OuterLeases) -> String {
+    let mut hashes: Vec<_> = leases.tokens().rev().map(|token| token.digest().hash).collect();
+    hashes.dedup();
+    let length = if hashes.len() == 1 {
+        hashes[0].len()
+    } else {
+        SHORT_HASH_BYTES
+    };
+    let hashes = hashes.iter().take(MAX_HASHES);
+    let words: Vec<_> = hashes.map(|hash| STANDARD.encode(&hash[..length])).collect();
+    format!("{NAME_PREFIX}{}", words.join(","))
 }
 
 fn join(first: Option<OsString>, second: Option<OsString>) -> OsString {
