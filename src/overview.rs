@@ -29,7 +29,7 @@ pub const OTHER_DATABASE_ADVICE: &str =
     "Both databases use the same lock service and prefix: give each its own prefix in --locks";
 
 /// The servers, jobs, holders and recent troubles.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = TroubleList))]
 pub struct Overview {
     /// The client of this request. Absent if the gateway has no authentication.
