@@ -1,17 +1,15 @@
 //! In a database with protected tables, `fencegate run` keeps the protection on, or does not start its
 //! command.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
-};
-
 use rustix::process::Signal;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
 
 use crate::{
     support::{
-        Backend, PgBouncer, Postgres, Proxy, Session, baseline::V0_1_14, eventually,
-        eventually::CONDITION_TIMEOUT,
+        Backend, PgBouncer, Postgres, Session, baseline::V0_1_14, eventually, eventually::CONDITION_TIMEOUT,
     },
     terminal::{Terminal, exit_status},
 };
@@ -264,23 +262,25 @@ async fn slow_pooler_is_waited_for_and_refused() {
         .parse::<sqlx::postgres::PgConnectOptions>()
         .unwrap()
         .get_port();
-    let proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
-    let logins = Arc::new(AtomicUsize::new(0));
-    let counter = logins.clone();
-    proxy.observe_requests(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
-    proxy.pause_replies();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        // No response for the first login, nor for the three connections that look for the cause.
+        let mut silent = Vec::new();
+        while silent.len() < 4 {
+            silent.push(listener.accept().await.unwrap());
+        }
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
     terminal.set("FENCEGATE_STORE", &backend.url);
     terminal.set(
         "DATABASE_URL",
-        &format!("postgres://postgres@{}/postgres?connect_timeout=2", proxy.addr()),
+        &format!("postgres://postgres@{address}/postgres?connect_timeout=2"),
     );
     let mut run = terminal.start(&format!("{RUN} echo ran"));
-    // The first login fails, the second finds the server slow, and the third is patient.
-    eventually(CONDITION_TIMEOUT, async || {
-        logins.load(Ordering::Relaxed) >= 3 || run.ended().is_some()
-    })
-    .await;
-    proxy.resume();
     assert_eq!(exit_status(&mut run).await, 1, "{}", run.log());
     assert!(
         run.log().contains("leads to a connection pooler"),
