@@ -111,7 +111,8 @@ pub struct UnprotectCommand {
 
 #[derive(Args)]
 struct SharedArgs {
-    /// How long to wait for transactions that use the table or its partitions. Other writers wait meanwhile, too
+    /// How long to wait for transactions that use the table or its partitions. Other writers wait meanwhile,
+    /// too
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
     lock_timeout: Duration,
     #[command(flatten)]
