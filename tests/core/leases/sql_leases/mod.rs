@@ -4,7 +4,6 @@ mod aging;
 mod history;
 mod outside_leases;
 mod plans;
-mod upgrade;
 
 use fencegate::Token;
 
