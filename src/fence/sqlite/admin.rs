@@ -8,7 +8,8 @@ use sqlx::{Row, sqlite::SqliteRow};
 use super::{
     SqliteFences,
     fence_row::{read_fence, select_fences},
-    history, listing,
+    history,
+    listing::{self, read_rejection},
     timestamps::{boot_clock, milliseconds, milliseconds_since_1970, now, read_time},
 };
 use crate::{
@@ -221,22 +222,4 @@ impl FenceAdmin for SqliteFences {
         .await?;
         rows.iter().map(read_rejection).collect()
     }
-}
-
-pub(super) fn read_rejection(row: &SqliteRow) -> Result<StoredRejection, Error> {
-    let late: Option<i64> = row.try_get("late")?;
-    Ok(StoredRejection {
-        id: row.try_get("id")?,
-        at: read_time(row.try_get("at")?)?,
-        fence: row.try_get("fence")?,
-        reason: row.try_get("reason")?,
-        presented: row.try_get("presented")?,
-        current: row.try_get("current")?,
-        late: late.map(|ms| Duration::from_millis(ms.max(0).unsigned_abs())),
-        source: row.try_get("source")?,
-        client: row.try_get("client")?,
-        relation: None,
-        key: row.try_get("key")?,
-        count: row.try_get("count")?,
-    })
 }

@@ -10,7 +10,6 @@ use sqlx::{
 };
 
 use super::{
-    admin::read_rejection,
     fence_row::{read_fence, select_fences},
     history::read_name,
     timestamps::{boot_clock, milliseconds, now, read_time},
@@ -143,4 +142,22 @@ pub(super) async fn recent_rejections(
     let query = filtered(query, file, filter, limit).bind(now() - milliseconds(TROUBLE_PERIOD));
     let rows = query.fetch_all(file.pool()).await?;
     rows.iter().map(read_rejection).collect()
+}
+
+pub(super) fn read_rejection(row: &SqliteRow) -> Result<StoredRejection, Error> {
+    let late: Option<i64> = row.try_get("late")?;
+    Ok(StoredRejection {
+        id: row.try_get("id")?,
+        at: read_time(row.try_get("at")?)?,
+        fence: row.try_get("fence")?,
+        reason: row.try_get("reason")?,
+        presented: row.try_get("presented")?,
+        current: row.try_get("current")?,
+        late: late.map(|ms| Duration::from_millis(ms.max(0).unsigned_abs())),
+        source: row.try_get("source")?,
+        client: row.try_get("client")?,
+        relation: None,
+        key: row.try_get("key")?,
+        count: row.try_get("count")?,
+    })
 }
