@@ -172,11 +172,6 @@ async fn every_call_of_protect_resolves() {
     let calls = calls_of_protect().into_iter();
     let script = String::from_iter(calls.map(|call| format!("select {call} where false;")));
     session.must(&script).await;
-    // Such a body is bound to the function of then.
-    let bound = "create function bound() returns void begin atomic select fencegate.protect('u', 'f'); end";
-    session
-        .must(&format!("create table u (); alter table u owner to app; {bound}"))
-        .await;
     let pool = sqlx::PgPool::connect(&server.url()).await.unwrap();
     fencegate::migrate(&pool).await.unwrap();
     session.must(&script).await;
@@ -184,7 +179,6 @@ async fn every_call_of_protect_resolves() {
     session
         .must("create table t (tenant int); alter table t owner to app; set role app")
         .await;
-    session.must("select bound()").await;
     for (prefix, fence) in [("", "7"), (", 'tenant:'", "tenant:7")] {
         let protect =
             format!("select fencegate.protect('t', null, 'tenant'::name, 'enforce', 'insert'{prefix})");

@@ -157,12 +157,23 @@ async fn script_of_the_manual_repairs_a_mix_and_keeps_the_data() {
 /// Without rows, each table gets its key back.
 #[tokio::test]
 async fn mix_without_duplicate_rows_is_named_to_any_role() {
-    let tables = "fencegate.current_token, fencegate.protected_table";
-    for (baseline, others) in [(V0_1_1, ""), (V0_1_6, ", fencegate.latest_run")] {
-        let (_server, _, terminal) =
-            restore_after_upgrade(baseline, &format!("truncate {tables}{others}")).await;
-        assert_mix_is_named(&terminal, &["", "--store $AS_APP"]);
-    }
+    let truncate = "truncate fencegate.current_token, fencegate.protected_table";
+    let (_server, _, terminal) = restore_after_upgrade(V0_1_1, truncate).await;
+    assert_mix_is_named(&terminal, &["", "--store $AS_APP"]);
+}
+
+/// Upgrades to 0.1.14 and before kept a renamed function, whose name the next migration needs.
+#[tokio::test]
+async fn restore_without_duplicate_rows_is_a_mix_only_with_a_renamed_function() {
+    let truncate = "truncate fencegate.current_token, fencegate.protected_table, fencegate.latest_run";
+    let (_server, mut session, terminal) = restore_after_upgrade(V0_1_6, truncate).await;
+    session
+        .must("create function fencegate.protect_v1(target regclass) returns int return 1")
+        .await;
+    assert_mix_is_named(&terminal, &["", "--store $AS_APP"]);
+    session.must("drop function fencegate.protect_v1").await;
+    terminal.run(&format!("fencegate migrate && {NEW_JOB}"));
+    assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
 }
 
 #[tokio::test]
