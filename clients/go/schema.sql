@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 98;
+    revision constant int := 99;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1369,7 +1369,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 98$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 99$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -5218,8 +5218,7 @@ begin
                      select from fencegate.own_triggers(p.oid) t
                       where t.tgname = w.name and t.tgargs = expected.arguments
                         and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + expected.events * (p.fence is not null
-                                                                       and p.fence_column is null)::int)))
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
             or exists (
                 select from unnest(p.oid || case when p.relkind = 'p' then array(
                                 select part.relid::oid from fencegate.partition_tree(p.oid) part) end) id,
@@ -5530,9 +5529,8 @@ execute $file$
 --   fencegate_move*         see the new fence of a row that moves to another partition, if inserts are free.
 --                           Each level has its own, for the time when it is detached.
 --   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
---   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
---
--- In optional mode, the statement trigger sees only truncate, so that a write evaluates only one condition.
+--   fencegate_statement     sees truncate. Without a fence column, it refuses a statement before any work is
+--                           done, even if its rows would go to a new child table, or elsewhere by a trigger.
 create or replace function fencegate.wanted_triggers(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns table (relation regclass, name name, definition text)
@@ -5613,7 +5611,7 @@ begin
             return next;
         end loop;
 
-        events := case when not by_column and not is_optional then operations end;
+        events := case when not by_column then operations end;
         -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
         if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
             events := events || array['truncate'];
@@ -5627,6 +5625,28 @@ begin
             return next;
         end if;
     end loop;
+end;
+$$;
+$file$;
+
+-- sql/tables/nothing_to_check_at.sql
+execute $file$
+-- The first shortcut of optional mode: see fencegate.row_condition. Returns the start of this statement if
+-- the session has neither a token nor fencegate.login_hashes, or if fencegate.admit_tokens has admitted them
+-- in this transaction. Otherwise it returns null.
+--
+-- This is all that a writer without a token pays for, so it has no `set` clause, and qualifies its names.
+create or replace function fencegate.nothing_to_check_at() returns timestamptz
+    language plpgsql immutable
+as $$
+begin
+    if pg_catalog.current_setting('fencegate.token', true) operator(pg_catalog.<>) ''
+       or pg_catalog.starts_with(pg_catalog.current_setting('application_name'), 'fencegate:') then
+        return case when pg_catalog.concat(pg_catalog.current_setting('fencegate.token', true), ' ')
+                         operator(pg_catalog.=) pg_catalog.current_setting('fencegate.checked_tokens', true)
+                    then pg_catalog.statement_timestamp() end;
+    end if;
+    return pg_catalog.statement_timestamp();
 end;
 $$;
 $file$;
@@ -5667,13 +5687,16 @@ as $$
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
                 where w.name like 'fencegate\_move%') end
     union all
-    -- In optional mode, triggers that fire for statements do not see the fencegate.login_hashes.
+    -- In optional mode, a condition without this function does not see the fencegate.login_hashes.
     select p.relation, p.fence, p.fence_column, p.mode, statement.operations
       from fencegate.present_protections() p, fencegate.own_triggers(p.relation) t,
            lateral (select array(
                select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
                 where t.tgtype & e.bit > 0)) statement (operations)
-     where p.mode = 'optional' and t.tgname = 'fencegate_statement' and statement.operations <> '{}';
+     where p.mode = 'optional' and t.tgname = 'fencegate_statement' and not exists (
+         select from pg_depend d
+          where d.classid = 'pg_trigger'::regclass and d.objid = t.oid
+            and d.refobjid = 'fencegate.nothing_to_check_at()'::regprocedure offset 0);
 $$;
 $file$;
 
@@ -7932,28 +7955,6 @@ create or replace function fencegate.newest_hash() returns bytea
 as $$
     select case when current_setting('fencegate.arrival', true) is distinct from 'pending'
                 then fencegate.token_hash(split_part(current_setting('fencegate.token', true), ' ', 1)) end;
-$$;
-$file$;
-
--- sql/tables/nothing_to_check_at.sql
-execute $file$
--- The first shortcut of optional mode: see fencegate.row_condition. Returns the start of this statement if
--- the session has neither a token nor fencegate.login_hashes, or if fencegate.admit_tokens has admitted them
--- in this transaction. Otherwise it returns null.
---
--- This is all that a writer without a token pays for, so it has no `set` clause, and qualifies its names.
-create or replace function fencegate.nothing_to_check_at() returns timestamptz
-    language plpgsql immutable
-as $$
-begin
-    if pg_catalog.current_setting('fencegate.token', true) operator(pg_catalog.<>) ''
-       or pg_catalog.starts_with(pg_catalog.current_setting('application_name'), 'fencegate:') then
-        return case when pg_catalog.concat(pg_catalog.current_setting('fencegate.token', true), ' ')
-                         operator(pg_catalog.=) pg_catalog.current_setting('fencegate.checked_tokens', true)
-                    then pg_catalog.statement_timestamp() end;
-    end if;
-    return pg_catalog.statement_timestamp();
-end;
 $$;
 $file$;
 

@@ -75,8 +75,7 @@ begin
                      select from fencegate.own_triggers(p.oid) t
                       where t.tgname = w.name and t.tgargs = expected.arguments
                         and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + expected.events * (p.fence is not null
-                                                                       and p.fence_column is null)::int)))
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
             or exists (
                 select from unnest(p.oid || case when p.relkind = 'p' then array(
                                 select part.relid::oid from fencegate.partition_tree(p.oid) part) end) id,

@@ -32,11 +32,14 @@ as $$
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
                 where w.name like 'fencegate\_move%') end
     union all
-    -- In optional mode, triggers that fire for statements do not see the fencegate.login_hashes.
+    -- In optional mode, a condition without this function does not see the fencegate.login_hashes.
     select p.relation, p.fence, p.fence_column, p.mode, statement.operations
       from fencegate.present_protections() p, fencegate.own_triggers(p.relation) t,
            lateral (select array(
                select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
                 where t.tgtype & e.bit > 0)) statement (operations)
-     where p.mode = 'optional' and t.tgname = 'fencegate_statement' and statement.operations <> '{}';
+     where p.mode = 'optional' and t.tgname = 'fencegate_statement' and not exists (
+         select from pg_depend d
+          where d.classid = 'pg_trigger'::regclass and d.objid = t.oid
+            and d.refobjid = 'fencegate.nothing_to_check_at()'::regprocedure offset 0);
 $$;

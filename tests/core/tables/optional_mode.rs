@@ -15,6 +15,32 @@ async fn job(backend: &Backend, tokens: &str) -> Session {
 }
 
 #[tokio::test]
+async fn stale_statement_writes_no_rows_to_a_new_child_or_through_a_trigger() {
+    let (backend, mut owner) = open().await;
+    let create = "
+        create table child () inherits (t); insert into child values (1);
+        create function route() returns trigger language plpgsql
+            as 'begin insert into child values (new.n); return null; end';
+        create trigger route before insert on t for each row execute function route()";
+    owner.must(create).await;
+    let stale = owner.take("f").await.expose();
+    let current = owner.take("f").await.expose();
+    for write in ["update t set n = 2", "insert into t values (2)", "delete from t"] {
+        let refused = job(&backend, &stale).await.run(write).await;
+        assert_eq!(refused, Err("ZF001".into()), "{write}");
+    }
+    job(&backend, &current)
+        .await
+        .must("insert into t values (3)")
+        .await;
+    owner.must("insert into t values (4)").await;
+    assert_eq!(
+        owner.text("select array_agg(n order by n) from t").await,
+        "{1,3,4}"
+    );
+}
+
+#[tokio::test]
 async fn every_token_of_a_write_must_be_current() {
     let (backend, mut application) = open().await;
     let stale = application.take("f").await.expose();

@@ -134,12 +134,7 @@ async fn one_fence_protects_a_table() {
                 "insert into t values (1, 3) on conflict do nothing",
                 "update t set n = 3 where false",
             ] {
-                // Optional mode checks only rows.
-                if by == OPTIONAL {
-                    table.session.must(unchanged).await;
-                } else {
-                    table.needs_f(unchanged).await;
-                }
+                table.needs_f(unchanged).await;
             }
             // PostgreSQL 14 has no merge.
             if table
