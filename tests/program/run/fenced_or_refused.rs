@@ -139,6 +139,24 @@ async fn job_whose_role_has_no_grant_is_checked_through_the_store() {
 }
 
 #[tokio::test]
+async fn job_whose_role_is_read_only_runs() {
+    let (backend, mut session, mut terminal) = open("create table bill as select 7 as n").await;
+    let role = "create role report login; alter role report set default_transaction_read_only = on;
+                grant usage on schema fencegate to report; grant select on bill to report";
+    session.must(role).await;
+    let gateway = Terminal::with_gateway_on(&backend.url, &[]).await;
+    terminal.set("DATABASE_URL", &backend.url.replace("postgres@", "report@"));
+    for locks in [
+        format!("--store {}", backend.url),
+        format!("--gateway {}", gateway.variable("FENCEGATE_GATEWAY")),
+    ] {
+        let run =
+            format!("fencegate run billing --wait 20s {locks} -- psql -XAt $DATABASE_URL -c 'table bill'");
+        assert_eq!(terminal.run(&run), "7\n", "{locks}");
+    }
+}
+
+#[tokio::test]
 async fn table_that_a_successful_command_leaves_unprotected_is_only_reported() {
     let (_backend, mut session, terminal) =
         open("create table bill (); select fencegate.protect('bill', 'billing')").await;

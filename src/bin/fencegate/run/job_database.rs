@@ -36,6 +36,7 @@ const BUSY_TABLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// trigger's arguments are those of `sql/protections/trigger_arguments.sql`.
 const LOGIN_QUERY: &str = r"
     select current_user::text as role, has_schema_privilege(to_regnamespace('fencegate'), 'usage') as may_use,
+           current_setting('transaction_read_only')::bool as is_read_only,
            exists (select from pg_trigger t
                     where t.tgname ^@ 'fencegate_' and t.tgargs = 'any\000\000optional\000')
                as has_optional_tables";
@@ -64,6 +65,8 @@ struct JobLogin {
     role: String,
     /// Whether the role may use fencegate's schema, or `None` if there is no such schema.
     may_use: Option<bool>,
+    /// The checks write, so they cannot run in such a session.
+    is_read_only: bool,
     has_optional_tables: bool,
 }
 
@@ -158,18 +161,20 @@ impl JobDatabase {
     async fn check_as(&mut self, login: &JobLogin) -> anyhow::Result<()> {
         match login.may_use {
             None => return self.check(None).await,
-            Some(true) => self.pool = Some(login.pool.clone()),
-            Some(false) if self.pool.is_some() => self.role = Some(login.role.clone()),
-            Some(false) if login.has_optional_tables => {
+            Some(true) if !login.is_read_only => self.pool = Some(login.pool.clone()),
+            Some(_) if self.pool.is_some() => self.role = Some(login.role.clone()),
+            Some(_) if login.has_optional_tables => {
                 reject_pooler(&login.pool)?;
                 self.tables = OptionalTables::Present { awaits_token: false };
-                note(&format!(
-                    "cannot check that the job's tables are protected, or that its token arrives: the role \
-                     {} may not use fencegate. Grant it usage on the schema fencegate",
-                    login.role
-                ));
+                if !login.is_read_only {
+                    note(&format!(
+                        "cannot check that the job's tables are protected, or that its token arrives: the \
+                         role {} may not use fencegate. Grant it usage on the schema fencegate",
+                        login.role
+                    ));
+                }
             }
-            Some(false) => {}
+            Some(_) => {}
         }
         self.check(Some(&login.pool)).await
     }
@@ -275,6 +280,7 @@ impl JobLogin {
         Ok(Self {
             role: row.try_get("role")?,
             may_use: row.try_get("may_use")?,
+            is_read_only: row.try_get("is_read_only")?,
             has_optional_tables: row.try_get("has_optional_tables")?,
             pool,
         })
