@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use sqlx::{Row, sqlite::SqliteRow};
 
 use super::{
     SqliteFences,
     fence_row::{read_fence, select_fences},
     history,
     listing::{self, read_rejection},
-    timestamps::{boot_clock, milliseconds, milliseconds_since_1970, now, read_time},
+    timestamps::{boot_clock, milliseconds, milliseconds_since_1970, now},
 };
 use crate::{
     error::Error,
