@@ -397,7 +397,7 @@ fn format_tables(tables: &[ProtectedTable]) -> String {
             .map(|column| format!("{prefix}(in column {column})"));
         let fence = protected.fence.clone().or(column);
         // A lost protection does not tell why it has no fence.
-        let placeholder = if protected.is_optional {
+        let placeholder = if protected.is_optional || protected.mode == "optional" {
             "(any)"
         } else {
             "(any, or in a column)"

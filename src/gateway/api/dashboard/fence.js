@@ -74,7 +74,7 @@ function rejectionsSection(fence, { rejections: { body, error }, overview }) {
     rows.unshift(entry([bad(`Refused by ${byTable.table}. `), tableRefusalText(byTable)], byTable.at, []));
   }
   return rows.length > 0 && section(title, rows, body.rejections.length > MAX_ROWS && note(
-    `These are the newest ${MAX_ROWS}. This lists more:`,
+    `Only ${MAX_ROWS} are shown. This lists more:`,
     command(`fencegate rejections --fence=${shellWord(fence)} --limit 1000`)));
 }
 
@@ -90,6 +90,7 @@ function fencePage(fence, parts) {
         column(fenceSection(parts.main), recordsSection(parts.records)),
         column(rejectionsSection(fence, parts), eventsSection(parts.events),
           servedSection(fence, parts.served))),
+      tableRefusalsNote(parts.overview.body),
     ],
   ];
 }

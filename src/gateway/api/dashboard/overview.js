@@ -81,7 +81,7 @@ function overviewPage({ main, free, served }) {
   return [
     lostProtectionAlerts(main.body),
     filterBar(), isEmpty ? emptySection(free.body.fences.length > 0) : sections, tables,
-    !view.list && !searchText() && servedSection('', served),
+    !view.list && !searchText() && [servedSection('', served), tableRefusalsNote(main.body)],
   ];
 }
 

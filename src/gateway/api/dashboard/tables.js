@@ -1,12 +1,12 @@
 // Protected tables: their modes, their latest refusal, and what keeps them from refusing a stale write.
 
 const TABLE_MODES = {
-  enforce: 'Refuses writes without the current token',
+  enforce: 'Its protected operations need the current token',
   optional: 'Refuses stale tokens, and accepts writes without a token',
   report: 'Accepts all writes, and reports those that it would refuse',
 };
 const TABLE_REFUSALS = {
-  stale: 'The writer’s token was not current',
+  stale: 'The writer’s token was stale, or of another fence',
   'not-renewed': 'The writer’s lease had not been renewed since the database was restarted',
   missing: 'The writer had no token for it',
   truncate: 'A truncate would have removed the rows of every fence',
@@ -26,11 +26,15 @@ function tablesSection({ protected_tables: tables = [], protected_table_count: t
   });
 }
 
+/** Tells that a list may lack the refusals of tables, because a later one of another table replaces them. */
+function tableRefusalsNote({ protected_table_count: tables = 0 }) {
+  return tables > 0 && note(
+    'Of the writes that protected tables refuse, only the latest in the whole database is kept. '
+    + 'The log of Postgres has all.');
+}
+
 function tableRefusalText({ reason }) {
-  return [
-    TABLE_REFUSALS[reason] ?? reason,
-    detail('The latest refusal by a protected table. The log of Postgres has the earlier ones.'),
-  ];
+  return [TABLE_REFUSALS[reason] ?? reason, detail('The latest refusal by a protected table.')];
 }
 
 /** Returns the row for the latest refusal, if it is recent and matches the search. */

@@ -36,11 +36,12 @@ async fn first_page_has_the_refusal_of_a_table_for_the_keys_that_may_see_it() {
     let browser = Browser::open(&gateway.client()).await;
     browser.sign_in(clients.key("operator")).await;
     for text in [
-        "public.invoice\nwrite refused\nThe writer’s token was not current",
+        "public.invoice\nwrite refused\nThe writer’s token was stale, or of another fence",
         "Jobs whose token has never arrived\nexport\nno token",
         "public.invoice\noptional",
         "public.ledger\nenforce",
         "public.payment\nreport",
+        "only the latest in the whole database is kept",
     ] {
         browser.shows(text).await;
     }
@@ -139,7 +140,7 @@ async fn each_incident_has_its_own_holder_and_time() {
                 .expect(412);
         }
         browser.visit(client, "/#billing").await;
-        browser.shows("These are the newest 25.").await;
+        browser.shows("Only 25 are shown.").await;
         assert_eq!(browser.rows("Refused and reported writes").await.len(), 25);
     }
 
