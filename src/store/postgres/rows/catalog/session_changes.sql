@@ -14,6 +14,8 @@
                             from regexp_matches(source, '(?:"([^"]+)"|((?:\w|[^[:ascii:]])+))\s*\(', 'g') called))
                   and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace)))
       from reached
+), all_sources (source) as materialized (
+    select replace(string_agg(source, ' '), '"', '') from reached
 ), known_setting as (
     select name, context from pg_settings
 ), changeable_setting (name) as (
@@ -23,15 +25,15 @@
      union all
     -- Postgres does not list custom settings, such as app.tenant.
     (select lower(custom[1]) collate "default"
-       from regexp_matches((select replace(string_agg(source, ' '), '"', '') from reached),
+       from regexp_matches((table all_sources),
                            '(?:\mset\s+(?:session\s+)?|set_config\s*\(\s*(?:e?''+|\$\w*\$))'
                            '((?:\w|[^[:ascii:]])+(?:\.(?:\w|[^[:ascii:]])+)+)', 'gi') custom
      except select name from known_setting)
 ), session_change as (
-    select from reached
+    select from all_sources
      where source ~* '\m(set_config|pg_temp|temp(orary)?\s+(table|view|sequence)|into\s+temp(orary)?|hold)\M'
         -- The word after `set` tells this statement from an update.
-        or exists (select from regexp_matches(lower(replace(source, '"', '')), '\m(?:re)?set\s+([\w.]+)', 'g') word
+        or exists (select from regexp_matches(lower(source), '\m(?:re)?set\s+([\w.]+)', 'g') word
                     where word[1] ~ '\.|^(session|role|time|schema|all)$'
                        or word[1] in (select lower(name) from known_setting))
 )
