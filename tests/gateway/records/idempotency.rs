@@ -178,9 +178,11 @@ async fn key_of_a_running_request_is_refused() {
     let token = client.acquire("a").await;
     let put = || with_key(client.put("a", "k", &token, "1"), "key");
     put().await.expect(201);
-    // Postgres makes the request wait for a row that is being deleted, as for one that is being inserted.
+    // A running request holds the advisory lock of its key.
     let mut session = Session::open(&backend.store).await;
-    session.must("begin; delete from fencegate.idempotency_key").await;
+    let claim =
+        "begin; select pg_advisory_xact_lock(fencegate.token_lock(scope)) from fencegate.idempotency_key";
+    session.must(claim).await;
     put().await.problem(409, "idempotency-key-in-flight");
     client.put("a", "k", &token, "2").await.expect(200);
     session.must("rollback").await;
