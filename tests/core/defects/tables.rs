@@ -85,8 +85,10 @@ defects! {
     "optional mode skips the rows of a new partition" tokens_admitted_at: "= '{}'" => "is not null",
         "tables::protected_tables::later_partitions_of_partitions_are_protected"
         fails "insert into p2 values (12) left: Ok(0)";
-    "name of another client counts as a token" login_hashes: "null, true) <> name" => "null, true) is null",
-        "tables::login_hashes::name_that_was_set_after_the_login_is_no_token" fails "ZF001";
+    "name of another client counts as a token" login_hashes:
+        "elsif set_config('application_name', null, true) <> name" => "elsif false",
+        "tables::login_hashes::name_that_was_set_after_the_login_is_no_token"
+        fails "write to public.t refused";
     "login's hash is not checked beside a token" admit_tokens:
         "login_hashes := array_remove(login_hashes, hash);" => "login_hashes := '{}';",
         "tables::login_hashes::hash_must_be_current_whichever_tokens_the_session_has" fails "left: Ok(0)";
