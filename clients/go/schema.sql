@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 99;
+    revision constant int := 100;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1369,7 +1369,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 99$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 100$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4778,6 +4778,13 @@ begin
     end if;
     get diagnostics row_count = row_count;
     if row_count = 0 then
+        -- A trigger may have routed the rows to a child table that has no triggers yet. Their fence is
+        -- unknown, so only a holder whose tokens are all stale can be refused.
+        if tg_op = 'INSERT' and not is_report
+           and string_to_array(coalesce(current_setting('fencegate.token', true), ''), ' ')
+               <@ (fencegate.admit_tokens() || '{required}') then
+            is_done := fencegate.check_tokens(tg_relid) is null;
+        end if;
         return null;
     elsif not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
         is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;

@@ -278,6 +278,35 @@ async fn foreign_partitions_are_protected() {
     }
 }
 
+#[tokio::test]
+async fn stale_holder_routes_no_row_to_a_new_child() {
+    let mut table = with(
+        "create table t (id int, fence text); select fencegate.protect('t', fence_column => 'fence');
+         create table child () inherits (t);
+         create function route() returns trigger language plpgsql
+             as 'begin insert into child values (new.*); return null; end';
+         create trigger route before insert on t for each row execute function route()",
+    )
+    .await;
+    let session = &mut table.session;
+    let stale = session.take("g").await.expose();
+    let current = session.take("g").await.expose();
+    for (id, tokens, expected) in [
+        (1, stale.clone(), Err("ZF001".into())),
+        (2, format!("{stale} required"), Err("ZF001".into())),
+        (3, current.clone(), Ok(0)),
+        (4, format!("{stale} {current}"), Ok(0)),
+    ] {
+        session.must(&format!("set fencegate.token = '{tokens}'")).await;
+        let inserted = session.run(&format!("insert into t values ({id}, 'g')")).await;
+        assert_eq!(inserted, expected, "{id}");
+    }
+    assert_eq!(
+        session.text("select array_agg(id order by id) from t").await,
+        "{3,4}"
+    );
+}
+
 /// Postgres drops the row triggers with the column, and a table that inherits gets none.
 #[tokio::test]
 async fn rows_are_checked_where_row_triggers_are_missing() {
