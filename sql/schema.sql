@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 100;
+    revision constant int := 101;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1369,7 +1369,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 100$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 101$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -2342,10 +2342,11 @@ create or replace function fencegate.gap_around(fence text, moment timestamptz) 
 as $$
 begin
     return coalesce(
-        (select min(s.scheduled_for) from fencegate.scheduled_run s
-          where s.fence = gap_around.fence collate "C" and s.scheduled_for > moment)
-        - (select max(s.scheduled_for) from fencegate.scheduled_run s
-            where s.fence = gap_around.fence collate "C" and s.scheduled_for <= moment),
+        (select s.scheduled_for from fencegate.scheduled_run s
+          where s.fence = gap_around.fence collate "C" and s.scheduled_for > moment order by 1 limit 1)
+        - (select s.scheduled_for from fencegate.scheduled_run s
+            where s.fence = gap_around.fence collate "C" and s.scheduled_for <= moment
+            order by 1 desc limit 1),
         (select min(e.granted_at) filter (where e.granted_at > moment)
                 - max(e.granted_at) filter (where e.granted_at <= moment)
            from fencegate.ended_lease e
@@ -2361,9 +2362,10 @@ execute $file$
 -- call of fencegate.end_run that has left the lease held.
 create or replace function fencegate.is_completed(t fencegate.current_token) returns boolean
     language sql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
-    return exists (select from fencegate.schedule s
-                     join fencegate.scheduled_run r on r.fence = s.fence and r.scheduled_for = s.begun_for
-                    where s.fence = t.name and r.holder = t.holder)
+    return exists (select from fencegate.scheduled_run r
+                    where r.fence = t.name and r.holder = t.holder
+                      and r.scheduled_for = (select s.begun_for from fencegate.schedule s
+                                              where s.fence = t.name))
         or exists (select from fencegate.latest_run l
                     where l.fence = t.name and l.holder = t.holder and l.reason = 'returned'
                       and t.once > interval '0');
@@ -3029,14 +3031,18 @@ execute $file$
 create or replace function fencegate.done_for(fence text) returns timestamptz
     language plpgsql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
 as $$
+declare
+    records_begin timestamptz;
 begin
+    select s.done_for into records_begin from fencegate.schedule s where s.fence = done_for.fence collate "C";
+    -- With `max` or a join, a plan that expects few successes would read all of them.
     return greatest(
-        (select max(r.scheduled_for) from fencegate.scheduled_run r
-          where r.fence = done_for.fence collate "C" and r.succeeded_at is not null),
-        (select s.done_for from fencegate.schedule s
-          where s.fence = done_for.fence collate "C"
-            and not exists (select from fencegate.scheduled_run r
-                             where r.fence = s.fence and r.scheduled_for = s.done_for)));
+        (select r.scheduled_for from fencegate.scheduled_run r
+          where r.fence = done_for.fence collate "C" and r.succeeded_at is not null
+          order by r.scheduled_for desc limit 1),
+        (select records_begin
+          where not exists (select from fencegate.scheduled_run r
+                             where r.fence = done_for.fence collate "C" and r.scheduled_for = records_begin)));
 end;
 $$;
 $file$;

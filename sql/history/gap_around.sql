@@ -4,10 +4,11 @@ create or replace function fencegate.gap_around(fence text, moment timestamptz) 
 as $$
 begin
     return coalesce(
-        (select min(s.scheduled_for) from fencegate.scheduled_run s
-          where s.fence = gap_around.fence collate "C" and s.scheduled_for > moment)
-        - (select max(s.scheduled_for) from fencegate.scheduled_run s
-            where s.fence = gap_around.fence collate "C" and s.scheduled_for <= moment),
+        (select s.scheduled_for from fencegate.scheduled_run s
+          where s.fence = gap_around.fence collate "C" and s.scheduled_for > moment order by 1 limit 1)
+        - (select s.scheduled_for from fencegate.scheduled_run s
+            where s.fence = gap_around.fence collate "C" and s.scheduled_for <= moment
+            order by 1 desc limit 1),
         (select min(e.granted_at) filter (where e.granted_at > moment)
                 - max(e.granted_at) filter (where e.granted_at <= moment)
            from fencegate.ended_lease e

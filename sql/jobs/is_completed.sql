@@ -2,9 +2,10 @@
 -- call of fencegate.end_run that has left the lease held.
 create or replace function fencegate.is_completed(t fencegate.current_token) returns boolean
     language sql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
-    return exists (select from fencegate.schedule s
-                     join fencegate.scheduled_run r on r.fence = s.fence and r.scheduled_for = s.begun_for
-                    where s.fence = t.name and r.holder = t.holder)
+    return exists (select from fencegate.scheduled_run r
+                    where r.fence = t.name and r.holder = t.holder
+                      and r.scheduled_for = (select s.begun_for from fencegate.schedule s
+                                              where s.fence = t.name))
         or exists (select from fencegate.latest_run l
                     where l.fence = t.name and l.holder = t.holder and l.reason = 'returned'
                       and t.once > interval '0');

@@ -150,6 +150,27 @@ async fn run_reads_few_of_the_successes_of_its_job() {
 }
 
 #[tokio::test]
+async fn run_reads_few_successes_if_the_statistics_lack_its_job() {
+    let backend = Backend::postgres().await;
+    let fill = "
+        alter table fencegate.scheduled_run set (autovacuum_enabled = off);
+        insert into fencegate.scheduled_run select n, now(), now() from generate_series(1, 100) n;
+        analyze fencegate.scheduled_run;
+        insert into fencegate.scheduled_run
+        select 'nightly', to_timestamp(1e9 + n), now() from generate_series(1, 5000) n";
+    backend.session().await.must(fill).await;
+    let mut session = backend.session().await;
+    let run = "begin;
+        select fencegate.end_run('nightly', fencegate.acquire_once_for('nightly', '2026-12-27Z'));
+        select fencegate.gap_around('nightly', to_timestamp(1e9 + 2500))";
+    session.must(run).await;
+    let read =
+        "select sum(pg_stat_get_xact_tuples_returned(oid)) from pg_class where relname ~ '^scheduled_run'";
+    let read: u32 = session.text(read).await.parse().unwrap();
+    assert!(read < 20, "{read} successes were read");
+}
+
+#[tokio::test]
 async fn reservation_of_once_is_no_success_of_a_scheduled_time() {
     for backend in backends().await {
         let locks = &backend.locks;
