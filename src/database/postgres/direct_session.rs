@@ -59,14 +59,15 @@ pub(crate) fn is_out_of_connections(error: &sqlx::Error) -> bool {
         .is_some_and(|error| error.code() == SqlState::TooManyConnections.code() && error.routine().is_some())
 }
 
-/// Returns options for a connection of fencegate's own, which [`has_proof`] can examine.
+/// Returns options for a connection of fencegate's own, which [`is_proof`] recognizes.
 pub(super) fn with_proof(options: PgConnectOptions) -> PgConnectOptions {
     options.application_name(&LOGIN_NAME)
 }
 
-/// Returns whether the session was opened by this process, [`with_proof`].
-pub(super) async fn has_proof(connection: &mut PgConnection) -> sqlx::Result<bool> {
-    began_with(connection, "application_name", &LOGIN_NAME).await
+/// Returns whether a session with this `application_name` in its startup message was opened by this process,
+/// [`with_proof`].
+pub(super) fn is_proof(login_name: Option<&str>) -> bool {
+    login_name == Some(LOGIN_NAME.as_str())
 }
 
 /// Returns whether an idle connection of the application's pool is direct.

@@ -6,21 +6,24 @@
 //! assumes a pooler.
 //!
 //! A connection counts as direct only with the proof of [`direct_session`]. A pooler could forward startup
-//! messages and share its sessions all the same, so this module also checks who has used the session, and
-//! whether a second connection gets the same one.
+//! messages and share its sessions all the same. So the session must also be unused, two transactions in a
+//! row must get it, and a second connection must get another one.
 
 use sqlx::{Connection, PgConnection, Row, postgres::PgConnectOptions};
 
 use super::direct_session;
 use crate::database::SqlState;
 
-/// Selects whether the session is unused. A new session has no prepared statements, and none of the settings
-/// that `session_setup::prepare` makes on direct connections.
-const IS_UNUSED: &str = "
-    select pg_backend_pid() as process,
-           not exists (select from pg_prepared_statements)
-           and not exists (select from pg_settings
-                            where name = 'tcp_keepalives_count' and source = 'session') as is_unused";
+/// The SQL of the column `is_unused`. A new session has no prepared statements, and none of the settings that
+/// `session_setup::prepare` makes on direct connections.
+macro_rules! is_unused_column {
+    () => {
+        "not exists (select from pg_prepared_statements)
+         and not exists (select from pg_settings
+                          where name = 'tcp_keepalives_count' and source = 'session') as is_unused"
+    };
+}
+pub(super) use is_unused_column;
 
 /// Whether this statement is prepared under a name that does not come from sqlx.
 const IS_RENAMED: &str = "
@@ -46,29 +49,19 @@ pub(crate) enum Pooler {
     ForgetsStatements,
 }
 
-/// Examines a connection that has just been opened. A pooler which passes startup messages on is only
-/// revealed if the session has been used: see [`detect_sharing`].
-pub(super) async fn detect(connection: &mut PgConnection) -> Result<Pooler, sqlx::Error> {
-    if direct_session::has_proof(connection).await? && has_unused_session(connection).await? {
-        return Ok(Pooler::Absent);
-    }
-    classify(connection).await
-}
-
-/// Examines an idle connection that [`detect`] took for a direct one. It may be the first client of a new
-/// session behind a pooler. Such a pooler gives the idle session to a second connection, or gives the second
-/// connection's session to the first one afterwards.
+/// Examines an idle connection that `session_setup::prepare` took for a direct one. It may be the first
+/// client of a new session behind a pooler that passes startup messages on. Such a pooler gives the idle
+/// session to a second connection, or gives the second connection's session to the first one afterwards.
 pub(super) async fn detect_sharing(
     first: &mut PgConnection,
     options: &PgConnectOptions,
 ) -> Result<Pooler, sqlx::Error> {
-    let before = process_id(first).await?;
     let mut second = match PgConnection::connect_with(options).await {
         // A pooler would have needed no further session.
         Err(error) if direct_session::is_out_of_connections(&error) => return Ok(Pooler::Absent),
         second => second?,
     };
-    let is_separate = has_unused_session(&mut second).await? && process_id(first).await? == before;
+    let is_separate = has_unused_session(&mut second).await? && !has_unused_session(first).await?;
     let pooler = if is_separate {
         Pooler::Absent
     } else {
@@ -79,7 +72,7 @@ pub(super) async fn detect_sharing(
 }
 
 /// Returns the kind of pooler that is in front of this connection.
-async fn classify(connection: &mut PgConnection) -> Result<Pooler, sqlx::Error> {
+pub(super) async fn classify(connection: &mut PgConnection) -> Result<Pooler, sqlx::Error> {
     let mut transaction = connection.begin().await?;
     let is_renamed = sqlx::query_scalar(IS_RENAMED).fetch_one(&mut *transaction).await;
     transaction.rollback().await?;
@@ -90,15 +83,8 @@ async fn classify(connection: &mut PgConnection) -> Result<Pooler, sqlx::Error> 
     }
 }
 
-/// Returns whether two transactions in a row get the same session, and no other client has used it.
 async fn has_unused_session(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
-    let first = sqlx::raw_sql(IS_UNUSED).fetch_one(&mut *connection).await?;
-    let is_same = first.try_get::<i32, _>("process")? == process_id(connection).await?;
-    Ok(is_same && first.try_get("is_unused")?)
-}
-
-async fn process_id(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
-    let row = sqlx::raw_sql("select pg_backend_pid()").fetch_one(connection);
+    let row = sqlx::raw_sql(concat!("select ", is_unused_column!())).fetch_one(connection);
     row.await?.try_get(0)
 }
 

@@ -1,9 +1,10 @@
 //! Checks and configures the new sessions of fencegate's own pools. An application's pool skips this.
 
-use sqlx::{PgConnection, Row};
+use sqlx::{AssertSqlSafe, PgConnection, Row, postgres::PgRow};
 
 use super::{
-    pooler::{self, Pooler},
+    direct_session,
+    pooler::{self, Pooler, is_unused_column},
     revision::revision_column,
     sqlx_gaps::{replication_warning, warning_languages},
 };
@@ -55,16 +56,19 @@ pub(crate) const DIRECT_SESSION_SETTINGS: &str = "
 /// TCP keepalives if the connection has a session of its own.
 pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFacts, sqlx::Error> {
     // A simple query, because behind PgBouncer an unnamed prepared statement may be gone when it is executed.
-    // It sets `application_name`, because the one from the login has a random part: see `direct_session`.
+    // It replaces `application_name`, because the one from the login has a random part: see `direct_session`.
     let statement = sqlx::raw_sql(concat!(
         "set local role none;
          select version() as version, pg_is_in_recovery() as is_standby,
-                set_config('application_name', 'fencegate', false),
+                set_config('application_name', null, true) as login_name, pg_backend_pid() as process,
                 to_regclass('pg_catalog.pg_dist_local_group') is not null as has_citus,
                 current_setting('synchronous_standby_names') <> '' as has_standby, ",
         revision_column!(),
         ", ",
-        waits_for_standby!()
+        is_unused_column!(),
+        ", ",
+        waits_for_standby!(),
+        "; set application_name = 'fencegate'"
     ));
     let row = match statement.fetch_one(&mut *connection).await {
         Ok(row) => row,
@@ -91,15 +95,29 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
     if row.try_get("has_citus")? {
         check_citus_node(connection).await?;
     }
-    let pooler = pooler::detect(connection).await?;
-    if pooler == Pooler::Absent {
-        sqlx::raw_sql(DIRECT_SESSION_SETTINGS).execute(connection).await?;
-    }
+    let pooler = if configure_if_direct(connection, &row).await? {
+        Pooler::Absent
+    } else {
+        pooler::classify(connection).await?
+    };
     Ok(SessionFacts {
         pooler,
         waits_for_standby: row.try_get("waits_for_standby")?,
         revision: row.try_get("revision")?,
     })
+}
+
+/// Makes the [`DIRECT_SESSION_SETTINGS`] if the connection has a session of its own, and returns whether it
+/// has. `first` is the row of its first query.
+async fn configure_if_direct(connection: &mut PgConnection, first: &PgRow) -> Result<bool, sqlx::Error> {
+    let is_unused: bool = first.try_get("is_unused")?;
+    if !is_unused || !direct_session::is_proof(first.try_get("login_name")?) {
+        return Ok(false);
+    }
+    let process: i32 = first.try_get("process")?;
+    let settings = format!("{DIRECT_SESSION_SETTINGS} where pg_backend_pid() = {process}");
+    let row = sqlx::raw_sql(AssertSqlSafe(settings)).fetch_optional(connection);
+    Ok(row.await?.is_some())
 }
 
 /// The error with which [`prepare`] rejects a standby.

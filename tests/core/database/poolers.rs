@@ -43,6 +43,22 @@ async fn pooler_is_detected_whatever_its_startup_message() {
     }
 }
 
+/// The pooler opens its session with this program's own proof, so only a second connection reveals it.
+#[tokio::test]
+async fn pooler_that_passes_the_startup_message_on_is_detected() {
+    let server = Postgres::start().await;
+    let direct = PrimaryPool::open(&server.url()).unwrap();
+    let mut transaction = begin(&direct).await.unwrap();
+    assert!(!direct.is_pooled());
+    let proof = sqlx::query_scalar("select set_config('application_name', null, true)");
+    let proof: String = proof.fetch_one(&mut *transaction).await.unwrap();
+    let pooler = PgBouncer::start_with_startup(&server, 3, &format!("application_name='{proof}'")).await;
+    let pool = PrimaryPool::open(&pooler.url().replace("?statement-cache-capacity=0", "")).unwrap();
+    begin(&pool).await.unwrap().commit().await.unwrap();
+    assert!(pool.is_pooled());
+    assert_statements_stay_apart(&pool).await;
+}
+
 #[tokio::test]
 async fn idle_program_keeps_no_session_of_the_pooler() {
     let mut backend = Backend::postgres().await;
