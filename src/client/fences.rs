@@ -15,7 +15,17 @@ impl Client {
     /// # Errors
     /// If a page fails, the stream yields one of the [common errors](crate::client#errors) and ends.
     pub fn fences(&self, prefix: &str) -> BoxStream<'static, Result<FenceInfo, ClientError>> {
-        self.list(path::FENCES_PATH.to_owned(), "fences", ("prefix", prefix))
+        self.list(path::FENCES_PATH.to_owned(), "fences", &[("prefix", prefix)])
+    }
+
+    /// Like [`Self::fences`], but the gateway leaves out the fences that are not held.
+    #[doc(hidden)]
+    pub fn held_fences(&self, prefix: &str) -> BoxStream<'static, Result<FenceInfo, ClientError>> {
+        self.list(
+            path::FENCES_PATH.to_owned(),
+            "fences",
+            &[("prefix", prefix), ("held", "true")],
+        )
     }
 
     /// Returns a fence and its holder, or `None` if its lock is free and the database has no such fence: it

@@ -27,7 +27,7 @@ impl Client {
     /// # Errors
     /// If a page fails, the stream yields one of the [common errors](crate::client#errors) and ends.
     pub fn history(&self, fence: &FenceName) -> BoxStream<'static, Result<HistoryEntry, ClientError>> {
-        self.list(history_path(fence), "history", ("", ""))
+        self.list(history_path(fence), "history", &[])
     }
 
     /// Returns the latest 30 scheduled times of a job, oldest first, each with its outcome.

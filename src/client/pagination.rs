@@ -12,23 +12,23 @@ const PAGE_SIZE: &str = "1000";
 
 impl Client {
     /// Streams all entries of a list, and requests each page when it is needed. `field` is the name of the
-    /// array in the responses, and `filter` is a query parameter.
+    /// array in the responses, and `filters` are query parameters.
     pub(super) fn list<T: DeserializeOwned + Send + 'static>(
         &self,
         path: String,
         field: &'static str,
-        filter: (&'static str, &str),
+        filters: &[(&'static str, &str)],
     ) -> BoxStream<'static, Result<T, ClientError>> {
-        let (client, filter) = (self.clone(), (filter.0, filter.1.to_owned()));
+        let client = self.clone();
+        let filters: Vec<_> = filters
+            .iter()
+            .map(|&(name, value)| (name, value.to_owned()))
+            .collect();
         let pages = stream::try_unfold(Some(String::new()), move |after| {
-            let (client, path, filter) = (client.clone(), path.clone(), filter.clone());
+            let (client, path, mut parameters) = (client.clone(), path.clone(), filters.clone());
             async move {
                 let Some(after) = after else { return Ok(None) };
-                let mut parameters = vec![
-                    (filter.0, filter.1),
-                    ("after", after),
-                    ("limit", PAGE_SIZE.into()),
-                ];
+                parameters.extend([("after", after), ("limit", PAGE_SIZE.into())]);
                 parameters.retain(|(_, value)| !value.is_empty());
                 let request = client.request(Method::GET, &path).query(&parameters);
                 let mut page: Value = client.send(request).await?.json()?;

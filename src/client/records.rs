@@ -81,7 +81,7 @@ impl Client {
         fence: &FenceName,
         prefix: &str,
     ) -> BoxStream<'static, Result<RecordEntry, ClientError>> {
-        self.list(path::records(fence), "records", ("prefix", prefix))
+        self.list(path::records(fence), "records", &[("prefix", prefix)])
     }
 
     /// Creates or replaces a record if the token may write, and returns the record's new version.

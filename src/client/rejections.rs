@@ -18,6 +18,6 @@ impl Client {
         fence: Option<&FenceName>,
     ) -> BoxStream<'static, Result<RejectionInfo, ClientError>> {
         let fence = fence.map_or("", FenceName::as_str);
-        self.list("/v1/rejections".into(), "rejections", ("fence", fence))
+        self.list("/v1/rejections".into(), "rejections", &[("fence", fence)])
     }
 }

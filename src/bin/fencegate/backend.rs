@@ -280,6 +280,16 @@ impl Backend {
         Ok(fences)
     }
 
+    /// Returns the held fences, without reading the free ones.
+    pub async fn held_fences(&self, prefix: &str) -> anyhow::Result<Vec<FenceInfo>> {
+        if let Self::Gateway(client) = self {
+            return Ok(client.held_fences(prefix).try_collect().await?);
+        }
+        let mut fences = self.fences(prefix, false, usize::MAX).await?;
+        fences.retain(|fence| fence.held);
+        Ok(fences)
+    }
+
     /// Returns the overview of the fences with a prefix. A gateway returns at most [`PAGE_SIZE`] entries of
     /// each list.
     pub async fn overview(&self, prefix: &str, limit: u32) -> anyhow::Result<Overview> {

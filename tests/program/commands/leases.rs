@@ -132,6 +132,17 @@ fn lease_whose_token_cannot_be_printed_is_released() {
 }
 
 #[tokio::test]
+async fn list_through_a_gateway_has_only_held_fences() {
+    let terminal = Terminal::with_gateway(&[]).await;
+    let token = terminal.acquire("released");
+    terminal.run(&format!("fencegate lease release released --token {token}"));
+    terminal.acquire("taken");
+    let list = terminal.run("fencegate lease list");
+    assert!(list.contains("taken") && !list.contains("released"), "{list}");
+    assert_eq!(terminal.run("fencegate lease list --prefix r"), "");
+}
+
+#[tokio::test]
 async fn operator_ends_a_lease_by_force() {
     let terminal = Terminal::with_gateway(&["--allow-force-release"]).await;
     let token = terminal.acquire("a");

@@ -135,8 +135,11 @@ impl LeaseVerb {
                 output,
             } => {
                 let backend = backend.connect_existing().await?;
-                let mut fences = backend.fences(&prefix, all, usize::MAX).await?;
-                fences.retain(|fence| all || fence.held);
+                let fences = if all {
+                    backend.fences(&prefix, true, usize::MAX).await?
+                } else {
+                    backend.held_fences(&prefix).await?
+                };
                 if fences.is_empty() {
                     note(&format!("no fence is held in {}", backend.describe()));
                 }
