@@ -74,11 +74,7 @@ mod fenced_pool;
 mod gateway;
 #[cfg(feature = "postgres-base")]
 mod guard;
-#[cfg(any(feature = "client-base", feature = "axum"))]
-#[cfg_attr(
-    not(all(feature = "client-base", feature = "gateway")),
-    allow(dead_code, reason = "the client and the gateway each use a part")
-)]
+#[cfg(any(feature = "client-base", feature = "gateway"))]
 mod http_api;
 mod lease;
 mod lock;
@@ -91,17 +87,14 @@ mod overview;
     allow(dead_code, reason = "the gateway uses the rest")
 )]
 mod problem;
+#[cfg(any(feature = "axum", feature = "client-base"))]
+mod problem_details;
 mod retry;
 mod runtime;
-#[allow(dead_code, unused_imports, reason = "each feature uses a part of it")]
 mod server_url;
 #[cfg(feature = "store")]
 mod store;
-#[cfg(any(feature = "axum", feature = "client-base", feature = "store"))]
-#[cfg_attr(
-    not(feature = "store"),
-    allow(dead_code, unused_imports, reason = "the store uses the rest")
-)]
+#[cfg(any(feature = "client-base", feature = "store"))]
 mod store_types;
 mod text;
 #[cfg(any(
@@ -112,12 +105,10 @@ mod text;
 mod tls_provider;
 mod token;
 #[cfg(feature = "axum")]
-#[cfg_attr(
-    not(feature = "gateway"),
-    allow(dead_code, reason = "the gateway uses the rest")
-)]
 mod token_header;
 mod url_scheme;
+#[cfg(any(feature = "axum", feature = "store"))]
+mod violation;
 
 pub use background_release::wait_for_releases;
 #[cfg(feature = "axum")]
@@ -167,7 +158,6 @@ pub mod internal {
         #[cfg(feature = "store")] store
         text
         token
-        #[cfg(feature = "gateway")] token_header
         url_scheme
     }
 }

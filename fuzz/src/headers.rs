@@ -7,9 +7,11 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use fencegate::{
     FenceName, RecordKey, client,
     internal::{
-        gateway::{conditions, path},
+        gateway::{
+            conditions, path,
+            token::{self, FENCING_TOKEN, FencingToken},
+        },
         store::{Condition, Version},
-        token_header::{self, FENCING_TOKEN, FencingToken},
     },
 };
 
@@ -39,7 +41,7 @@ pub fn token_headers(bytes: &[u8]) {
     let first = values.next();
     let only = first.filter(|first| values.all(|other| other == first));
     let text = only.and_then(|value| value.to_str().ok()).unwrap_or_default();
-    match token_header::read(&headers) {
+    match token::read(&headers) {
         Ok(None) => assert!(headers.is_empty(), "an unreadable token is not a missing one"),
         Ok(Some(FencingToken::Lease(token))) => assert_eq!(token.expose(), text),
         Ok(Some(FencingToken::External(number))) => assert_eq!(number.to_string(), text),

@@ -89,7 +89,7 @@ impl ClientError {
 
     pub(super) fn refusal_reason(&self) -> Option<RefusalReason> {
         let mut reasons = RefusalReason::ALL.into_iter();
-        reasons.find(|reason| self.is_problem(reason.facts().problem))
+        reasons.find(|reason| self.is_problem(&format!("token-{}", reason.as_str())))
     }
 
     /// Returns whether the lease has ended, or its token is stale. You must then acquire the fence again, and

@@ -2,10 +2,6 @@
 
 mod id;
 #[cfg(feature = "postgres-base")]
-#[cfg_attr(
-    not(feature = "store"),
-    allow(dead_code, unused_imports, reason = "the store uses the rest")
-)]
 pub mod postgres;
 mod queue_deadline;
 #[cfg(feature = "sqlite-base")]

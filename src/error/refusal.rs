@@ -25,9 +25,6 @@ pub(crate) struct ReasonFacts {
     name: &'static str,
     /// The SQLSTATE with which Postgres refuses the write.
     pub(crate) sqlstate: SqlState,
-    /// The name of the gateway's problem type.
-    #[cfg_attr(not(feature = "client-base"), allow(dead_code))]
-    pub(crate) problem: &'static str,
     /// Whether the same token may write later.
     pub(crate) is_retryable: bool,
 }
@@ -38,19 +35,13 @@ impl RefusalReason {
 
     /// Returns the names and properties of this reason.
     pub(crate) fn facts(self) -> ReasonFacts {
-        let (name, sqlstate, problem, is_retryable) = match self {
-            Self::Stale => ("stale", SqlState::TokenStale, "token-stale", false),
-            Self::NotRenewed => (
-                "not-renewed",
-                SqlState::TokenNotRenewed,
-                "token-not-renewed",
-                true,
-            ),
+        let (name, sqlstate, is_retryable) = match self {
+            Self::Stale => ("stale", SqlState::TokenStale, false),
+            Self::NotRenewed => ("not-renewed", SqlState::TokenNotRenewed, true),
         };
         ReasonFacts {
             name,
             sqlstate,
-            problem,
             is_retryable,
         }
     }

@@ -43,7 +43,7 @@ pub use server::{ServeError, serve};
 pub use {
     crate::problem::types::PROBLEM_TYPES,
     api::OPENAPI_JSON,
-    extract::{conditions, path},
+    extract::{conditions, path, token},
     metrics::{METRICS, Metric, MetricKind, count_dropped_log_line},
 };
 

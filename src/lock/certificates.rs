@@ -2,16 +2,13 @@
 //!
 //! They are read again for each new connection, so that a renewed certificate needs no restart.
 
-use std::{
-    fmt,
-    path::{Path, PathBuf},
-};
+use std::{fmt, path::PathBuf};
 
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::{server_url::decode, text};
+use crate::server_url::decode;
 
 const PARAMETER_RULE: &str = "its only allowed parameters are ca, cert and key, each with the name of a file";
 
@@ -27,6 +24,7 @@ pub struct CertificateFiles {
 /// The contents of [`CertificateFiles`], in the PEM format.
 #[derive(Clone)]
 pub(super) struct Pem {
+    #[cfg(any(feature = "etcd", feature = "redis", feature = "zookeeper-tls"))]
     pub(super) ca: Option<String>,
     pub(super) identity: Option<(String, String)>,
 }
@@ -65,11 +63,13 @@ impl CertificateFiles {
     }
 }
 
+#[cfg(any(feature = "etcd", feature = "redis", feature = "zookeeper-tls"))]
 impl Certificates {
     /// Reads the files for the first time. The error names the file that cannot be read.
     pub(super) fn open(files: &CertificateFiles) -> Result<Self, String> {
-        let read = |file: &Path| {
-            text::read_file(file).map_err(|error| format!("{} cannot be read ({error})", file.display()))
+        let read = |file: &std::path::Path| {
+            crate::text::read_file(file)
+                .map_err(|error| format!("{} cannot be read ({error})", file.display()))
         };
         let ca = files.ca.as_deref().map(read).transpose()?;
         let identity = match &files.identity {
@@ -85,9 +85,9 @@ impl Certificates {
     /// Reads the files again. A file that is gone keeps its last content, as does a pipe, which can be read
     /// only once.
     pub(super) fn read(&self) -> Pem {
-        let read_again = |file: &Path, content: &mut String| {
+        let read_again = |file: &std::path::Path, content: &mut String| {
             if file.is_file()
-                && let Ok(new) = text::read_file(file)
+                && let Ok(new) = crate::text::read_file(file)
             {
                 *content = new;
             }
@@ -102,7 +102,9 @@ impl Certificates {
         }
         last.clone()
     }
+}
 
+impl Certificates {
     /// Returns what is wrong with the client's own certificate, as far as that can be seen without a server.
     fn identity_problem(&self) -> Option<String> {
         let (file, _) = self.files.identity.as_ref()?;

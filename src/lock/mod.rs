@@ -32,9 +32,13 @@ mod local_queue;
 pub mod redis;
 #[cfg(feature = "redis")]
 pub mod redlock;
+mod request_timeout;
 mod server_facts;
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
+mod service_url;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 mod shared_connection;
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
 mod slow_servers;
 #[cfg(feature = "zookeeper")]
 pub mod zookeeper;
@@ -46,8 +50,8 @@ use uuid::Uuid;
 
 #[doc(hidden)]
 pub use local_queue::{LocalQueues, Poll, QueuePlace};
+pub(crate) use request_timeout::with_request_timeout;
 pub use server_facts::{Facts, Server};
-pub(crate) use slow_servers::with_request_timeout;
 
 use crate::{
     clock::Moment,
@@ -71,11 +75,7 @@ const HEALTH_CHECK_TTL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub struct LockRequest {
     /// Distinguishes the requests of one owner.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "zookeeper", feature = "redis")),
-        allow(dead_code, reason = "only lock services read it")
-    )]
-    pub(crate) id: Uuid,
+    pub id: Uuid,
     /// The fence to lock.
     pub fence: FenceName,
     /// The owner of the lock. If this owner already holds the lock, the request returns that lock.
@@ -91,11 +91,7 @@ pub struct LockRequest {
     pub wait: Duration,
     /// The sleep between two attempts. Redis and Redlock poll with it, while etcd and ZooKeeper use it only
     /// to back off. A release in this process interrupts the sleep.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "zookeeper", feature = "redis")),
-        allow(dead_code, reason = "only lock services read it")
-    )]
-    pub(crate) poll: Poll,
+    pub poll: Poll,
 }
 
 impl LockRequest {

@@ -2,47 +2,21 @@
 //!
 //! No fixed timeout can do that, so they follow two rules:
 //!
-//! - A request waits for as long as its caller can use the response ([`with_request_timeout`]).
+//! - A request waits for as long as its caller can use the response ([`request_timeout`]).
 //! - A silent connection is replaced when another one has proved faster ([`find_faster_connection`]).
-
-#![cfg_attr(
-    not(any(feature = "etcd", feature = "zookeeper", feature = "redis")),
-    allow(dead_code, reason = "only lock services send requests")
-)]
 
 use std::{io, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
+use super::request_timeout::request_timeout;
 use crate::retry::hedge;
 
 /// How long a server may be silent before another server, or another connection, is tried as well.
 pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
-/// The request timeout of callers that have set none.
-const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// How long new connections are hedged before the search starts again, with short delays.
 const SEARCH_ROUND: Duration = Duration::from_secs(6);
-
-tokio::task_local! {
-    static REQUEST_TIMEOUT: Duration;
-}
-
-/// Runs a call in which each request to a lock service may take this long.
-pub(crate) fn with_request_timeout<F: Future>(limit: Duration, call: F) -> impl Future<Output = F::Output> {
-    REQUEST_TIMEOUT.scope(limit, call)
-}
-
-/// Returns the timeout that the caller has set, if any.
-pub(super) fn caller_timeout() -> Option<Duration> {
-    REQUEST_TIMEOUT.try_with(|limit| *limit).ok()
-}
-
-/// Returns how long a request of the present caller may take.
-pub(super) fn request_timeout() -> Duration {
-    caller_timeout().unwrap_or(DEFAULT_REQUEST_TIMEOUT)
-}
 
 /// Waits for a response until the caller's timeout.
 pub(super) async fn in_time<T>(response: impl Future<Output = T>) -> io::Result<T> {

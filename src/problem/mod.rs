@@ -14,8 +14,8 @@ use std::{fmt, time::Duration};
 use axum::http::HeaderName;
 
 use crate::{
-    database::SqlState, error::LockHolder, fence::MisplacedToken, http_api::FailedLine, lease::SkipReason,
-    name::FenceName, store_types::Violation,
+    database::SqlState, error::LockHolder, fence::MisplacedToken, lease::SkipReason, name::FenceName,
+    problem_details::FailedLine, violation::Violation,
 };
 pub(crate) use types::ProblemType;
 

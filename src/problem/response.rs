@@ -6,7 +6,7 @@ use axum::{
 };
 
 use super::{ApiError, types::OUTCOME_UNKNOWN};
-use crate::http_api::{HolderInfo, ProblemDetails};
+use crate::problem_details::{HolderInfo, ProblemDetails};
 
 impl ApiError {
     /// Renders the response. `fence` is the fence in the path, and `headers` are those that the response
@@ -38,6 +38,7 @@ impl ApiError {
             may_still_commit: (problem.name == OUTCOME_UNKNOWN.name).then_some(!parts.is_over),
             retryable: problem.is_retryable,
             request_id: request_id.map(str::to_owned),
+            #[cfg(feature = "client-base")]
             retry_after: None,
         };
         // Serializing plain fields cannot fail. If it did, the status would still be right.

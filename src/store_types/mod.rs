@@ -1,4 +1,4 @@
-//! The types of records and rows that the store shares with the gateway's client and with its problems.
+//! The types of records and rows that the store shares with the gateway's client.
 
 mod row_key;
 
@@ -103,17 +103,4 @@ pub struct WrittenRows {
     pub inserted: usize,
     /// The number of rows that existed, and were updated.
     pub updated: usize,
-}
-
-/// What is wrong with a request, for people and for programs.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Violation {
-    /// The cause in words.
-    pub message: String,
-    /// The column, or the argument of a function.
-    pub column: Option<String>,
-    /// The constraint.
-    pub constraint: Option<String>,
-    /// The error code, if Postgres has raised the error.
-    pub sqlstate: Option<String>,
 }

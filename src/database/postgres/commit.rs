@@ -10,7 +10,7 @@ use sqlx::{
     postgres::{PgDatabaseError, PgRow, PgSeverity},
 };
 
-use super::{PgQuery, sqlx_gaps::replication_warning::replicated, timeouts::STATEMENT_TIMEOUT};
+use super::{sqlx_gaps::replication_warning::replicated, timeouts::STATEMENT_TIMEOUT};
 use crate::database::{DatabaseError, SqlClass, SqlState};
 
 /// The function in which Postgres terminates a session, for an administrator or after a timeout.
@@ -86,7 +86,11 @@ impl CommitOutcome {
 ///
 /// # Cancel safety
 /// The statement may or may not be committed.
-pub(crate) async fn autocommit(connection: &mut PgConnection, statement: PgQuery<'_>) -> CommitOutcome {
+#[cfg(feature = "store")]
+pub(crate) async fn autocommit(
+    connection: &mut PgConnection,
+    statement: super::PgQuery<'_>,
+) -> CommitOutcome {
     let mut rows = Vec::new();
     let sent = replicated(async {
         let mut results = statement.fetch(connection);

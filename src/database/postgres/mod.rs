@@ -35,16 +35,21 @@ pub(crate) use self::{
     commit::commit_within_deadline,
     connection_errors::{is_dead_connection, is_from_read_only_server, is_usable_after},
     pg_session::PgSession,
-    pool_shares::PoolShares,
     primary_pool::connect_with,
     revision::require_revision,
-    session_setup::DIRECT_SESSION_SETTINGS,
     sqlx_gaps::{
         replication_warning::replicated,
         time_types::{Timestamp, whole_microseconds},
     },
-    statements::{begin_statement, begin_with, column, one, optional},
-    timeouts::{POOL_MAX_IDLE_WITHOUT_PING, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
+    statements::{begin_with, column, one, optional},
+    timeouts::POOL_MAX_IDLE_WITHOUT_PING,
+};
+#[cfg(feature = "store")]
+pub(crate) use self::{
+    pool_shares::PoolShares,
+    session_setup::DIRECT_SESSION_SETTINGS,
+    statements::begin_statement,
+    timeouts::{STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
 };
 pub(super) use self::{pooler::MIXED_UP_STATEMENTS, sqlx_gaps::encryption_fallback::with_remedy};
 

@@ -16,6 +16,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const POOL_MAX_IDLE_WITHOUT_PING: Duration = Duration::from_secs(1);
 
 /// The same for the store's sessions: if a write is sent on a dead connection, its outcome is unknown.
+#[cfg(feature = "store")]
 pub(crate) const WRITE_MAX_IDLE_WITHOUT_PING: Duration = Duration::from_millis(10);
 
 /// Fails with an I/O error if the future takes longer than `STATEMENT_TIMEOUT`. Its connection cannot be

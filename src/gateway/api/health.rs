@@ -200,6 +200,7 @@ pub(super) async fn ready(State(gateway): State<Arc<Gateway>>, client: Principal
             name: lock_service,
             problem: report.lock_service,
         }),
+        #[cfg(feature = "client-base")]
         date: None,
     };
     (code, degraded, uncached(body)).into_response()

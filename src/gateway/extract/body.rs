@@ -82,23 +82,23 @@ impl BodyMemory {
     /// Counts a response body against the limit for as long as its bytes are in memory, which is until the
     /// client has read them.
     fn hold(&self, bytes: Bytes) -> Result<Bytes, ApiError> {
-        struct CountedBytes(
-            Bytes,
-            #[allow(dead_code, reason = "dropped with the bytes")] OwnedSemaphorePermit,
-        );
+        struct CountedBytes {
+            bytes: Bytes,
+            _permit: OwnedSemaphorePermit,
+        }
 
         impl AsRef<[u8]> for CountedBytes {
             fn as_ref(&self) -> &[u8] {
-                &self.0
+                &self.bytes
             }
         }
 
         let permits = u32::try_from(bytes.len()).ok();
         let permit = permits.and_then(|permits| self.permits.clone().try_acquire_many_owned(permits).ok());
-        Ok(Bytes::from_owner(CountedBytes(
+        Ok(Bytes::from_owner(CountedBytes {
             bytes,
-            permit.ok_or_else(no_memory)?,
-        )))
+            _permit: permit.ok_or_else(no_memory)?,
+        }))
     }
 }
 

@@ -11,6 +11,7 @@ mod release_options;
 mod row_headers;
 pub mod row_query;
 mod rows;
+pub mod token;
 
 pub use self::{
     body::{
@@ -30,5 +31,5 @@ pub use self::{
     release_options::ReleaseOptions,
     row_headers::check_row_headers,
     rows::{RowPlaces, RowsBody, media_type, parse_columns, require_json},
+    token::{FENCING_TOKEN, FencingToken, LeaseToken},
 };
-pub use crate::token_header::{FENCING_TOKEN, FencingToken, LeaseToken};

@@ -25,7 +25,7 @@ use self::{
     concurrency_limit::{ConcurrencyLimit, Load},
     probe::{PROBE_PAUSE, Probe, Sample},
 };
-use super::slow_servers::request_timeout;
+use super::request_timeout::request_timeout;
 use crate::{
     clock::Moment,
     database::{DatabaseError, with_queue_deadline},

@@ -2,8 +2,8 @@
 
 use crate::{
     error::Error,
+    lock::service_url::{ServerUrl, host_and_port},
     lock::{DEFAULT_PREFIX, certificates::CertificateFiles},
-    server_url::{ServerUrl, host_and_port},
 };
 
 const DEFAULT_PORT: u16 = 2379;

@@ -10,8 +10,8 @@ use url::form_urlencoded;
 
 use crate::{
     error::Error,
+    lock::service_url::ServerUrl,
     lock::{DEFAULT_PREFIX, certificates::CertificateFiles},
-    server_url::ServerUrl,
     server_url::UrlSource,
 };
 

@@ -62,8 +62,8 @@ use super::{
     admission, keep_lock_of_other_database, slow_servers::in_time,
 };
 use crate::{
-    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName,
-    server_url::UrlSource, server_url::host_and_port, token::LockOwner,
+    background_release, clock::Moment, database::DatabaseId, error::Error, lock::service_url::host_and_port,
+    name::FenceName, server_url::UrlSource, token::LockOwner,
 };
 
 /// The minimum number of attempts for a request that keeps losing its znode, even if its wait has timed out.

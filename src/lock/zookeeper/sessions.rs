@@ -24,7 +24,8 @@ use crate::{
     error::Error,
     lock::{
         last_failure::LastFailure,
-        slow_servers::{HEDGE_DELAY, caller_timeout, no_answer, request_timeout},
+        request_timeout::{caller_timeout, request_timeout},
+        slow_servers::{HEDGE_DELAY, no_answer},
     },
     retry::{Backoff, hedge},
 };

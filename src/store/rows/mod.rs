@@ -27,7 +27,10 @@ pub use self::{
 };
 use super::{Condition, Version, WriteResult};
 use crate::name::FenceName;
-pub use crate::store_types::{RowKey, Violation, WrittenRows};
+pub use crate::{
+    store_types::{RowKey, WrittenRows},
+    violation::Violation,
+};
 
 /// A table or a function that a request uses.
 #[derive(Debug, Clone, Copy)]
@@ -183,6 +186,7 @@ pub struct SessionSettings {
 }
 
 /// Returns the text of a JSON string, number or boolean.
+#[cfg(feature = "gateway")]
 pub(crate) fn scalar_text(value: &RawValue) -> Option<String> {
     match value.get().bytes().next()? {
         b'"' => serde_json::from_str(value.get()).ok(),

@@ -62,7 +62,7 @@ pub struct PrimaryPool {
     _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
     /// Whether `warn_of_small_limit` has requested a check of the connection limit that has not run yet.
     is_limit_warning_due: Arc<AtomicBool>,
-    /// See [`Self::until_starved`].
+    /// See `until_starved`.
     starved: Arc<Notify>,
     /// See [`Self::for_current_schema`].
     needs_current_schema: bool,
