@@ -18,6 +18,7 @@ sys.path[1:1] = [str(ROOT / "clients"), str(ROOT / "clients/python")]
 import aging  # noqa: E402
 import growth  # noqa: E402
 import instructions  # noqa: E402
+import large_database  # noqa: E402
 import psycopg  # noqa: E402
 import round_trips  # noqa: E402
 import scale  # noqa: E402
@@ -87,6 +88,13 @@ def old_databases() -> Iterator[str]:
                 yield f"| {subject} | {measure(start_postgres(servers, connections=100)['DATABASE_URL'])} |"
 
 
+def large_databases() -> Iterator[str]:
+    for subject, measure in large_database.WORK.items():
+        if ROWS in subject:
+            with Servers(on_disk=True) as servers:
+                yield f"| {subject} | {measure(servers.postgres(ROOT / 'sql/schema.sql')['DATABASE_URL'])} |"
+
+
 def print_table(columns: list[str], rows: Iterator[str]) -> None:
     for number, row in enumerate(rows):
         if number == 0:
@@ -125,6 +133,7 @@ def main() -> None:
     with Servers(on_disk=True) as servers:
         url = start_postgres(servers, connections=100)["DATABASE_URL"]
         print_table(growth.COLUMNS, growth.rows(url, ROWS))
+    print_table(["the CLI", "result"], large_databases())
     print_table(["", "median time"], old_databases())
 
 
