@@ -8,7 +8,10 @@
 
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, HeaderName};
+use axum::{
+    extract::FromRequestParts,
+    http::{HeaderName, request::Parts},
+};
 
 use super::{
     Gateway,
@@ -24,17 +27,24 @@ use crate::{
 
 const PROXY_NONCE: HeaderName = HeaderName::from_static("fencegate-nonce");
 
-/// Returns the nonce in the header `Fencegate-Nonce`, if the request has one.
-pub(super) fn parse(headers: &HeaderMap) -> Result<Option<Nonce>, ApiError> {
-    let Some(value) = headers.get(PROXY_NONCE) else {
-        return Ok(None);
-    };
-    let nonce = value.to_str().ok().and_then(|text| text.parse().ok());
-    nonce.map(Some).ok_or_else(|| {
-        let detail = "the header Fencegate-Nonce must have 32 hexadecimal digits in lower case: correct the \
-            proxy that sets it";
-        ApiError::new(HEADER_MALFORMED, detail)
-    })
+/// Extracts the header `Fencegate-Nonce`, if the request has one. A waiter must not keep its `HeaderMap`,
+/// which would keep the connection's read buffer in use.
+pub(super) struct ProxyNonce(pub(super) Option<Nonce>);
+
+impl<S: Sync> FromRequestParts<S> for ProxyNonce {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let Some(value) = parts.headers.get(PROXY_NONCE) else {
+            return Ok(Self(None));
+        };
+        let nonce = value.to_str().ok().and_then(|text| text.parse().ok());
+        nonce.map(Some).map(Self).ok_or_else(|| {
+            let detail = "the header Fencegate-Nonce must have 32 hexadecimal digits in lower case: correct \
+                the proxy that sets it";
+            ApiError::new(HEADER_MALFORMED, detail)
+        })
+    }
 }
 
 /// Returns a guard that releases whatever the acquisition has got. Disarm it once the request has a response.
