@@ -252,6 +252,7 @@ async fn pooler_is_refused_if_the_database_has_optional_tables() {
             ""
         );
     }
+    assert_eq!(session.run("select fencegate.jobs_without_token()").await, Ok(0));
     // The job does not use the pooler.
     let pooled_store = format!("FENCEGATE_STORE='{}'", pooler.url());
     assert_eq!(

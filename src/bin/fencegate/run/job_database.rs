@@ -133,7 +133,7 @@ impl JobDatabase {
             Err(error) => error,
         };
         let may_have_optional_tables = match &self.store_pool {
-            Some(pool) => self.watch(pool).await?.tables != OptionalTables::Absent,
+            Some(pool) => self.watch(pool, None).await?.tables != OptionalTables::Absent,
             None => self.is_behind_gateway,
         };
         if !may_have_optional_tables {
@@ -184,7 +184,7 @@ impl JobDatabase {
         let Some(pool) = &self.pool else {
             return Ok(());
         };
-        let watched = self.watch(pool).await?;
+        let watched = self.watch(pool, None).await?;
         self.tables = watched.tables;
         if let Some(job_pool) = job_pool.filter(|_| watched.tables != OptionalTables::Absent) {
             reject_pooler(job_pool)?;
@@ -193,6 +193,9 @@ impl JobDatabase {
             && let Some(problem) = self.repair(pool).run(BUSY_TABLE_TIMEOUT).await?
         {
             bail!("the command was not started, because {problem}\n{EXPLICIT_TOKEN_ADVICE}");
+        }
+        if watched.tables != OptionalTables::Absent {
+            self.tables = self.watch(pool, Some(&self.token)).await?.tables;
         }
         Ok(())
     }
@@ -207,7 +210,7 @@ impl JobDatabase {
             if let Some(problem) = self.repair(pool).run(Duration::ZERO).await? {
                 note(&format!("the command has succeeded, but {problem}"));
             }
-            if awaits_token && self.watch(pool).await?.tables == self.tables {
+            if awaits_token && self.watch(pool, Some(&self.token)).await?.tables == self.tables {
                 note(&format!(
                     "no write to a protected table has ever carried the token of {}, so tables in optional \
                      mode may accept this job's stale writes. If it has written to one, its driver, a pooler \
@@ -241,11 +244,13 @@ impl JobDatabase {
         !rows.is_empty()
     }
 
-    async fn watch(&self, pool: &PrimaryPool) -> anyhow::Result<WatchedJob> {
+    /// With the token, the fence is listed until a write has carried it. So pass it only for a command that
+    /// starts.
+    async fn watch(&self, pool: &PrimaryPool, token: Option<&Token>) -> anyhow::Result<WatchedJob> {
         let query = || {
             sqlx::query("select * from fencegate.watch_job($1, $2)")
                 .bind(self.fence.as_str())
-                .bind(self.token.expose())
+                .bind(token.map(Token::expose))
         };
         let row = postgres::run_alone(pool, query).await?;
         let tables = if row.try_get("has_optional_tables")? {
