@@ -78,10 +78,9 @@ final class Errors {
   /** Whether a commit's wait for a standby was cancelled. The warning's text may be translated. */
   static boolean hasStandbyWarning(SQLWarning first) {
     return Stream.iterate(first, Objects::nonNull, SQLWarning::getNextWarning)
-        .anyMatch(
-            warning ->
-                warning instanceof PSQLWarning w
-                    && "SyncRepWaitForLSN".equals(w.getServerErrorMessage().getRoutine()));
+        .anyMatch(warning ->
+            warning instanceof PSQLWarning w
+                && "SyncRepWaitForLSN".equals(w.getServerErrorMessage().getRoutine()));
   }
 
   static RuntimeException translate(SQLException error) {

@@ -36,11 +36,10 @@ record External(OutsideLock lock) implements Grant.ExternalLock {
     Thread caller = Thread.currentThread();
     var end = new CompletableFuture<Void>().orTimeout(timeout.toNanos(), TimeUnit.NANOSECONDS);
     CompletableFuture<Void> alarm =
-        end.exceptionally(
-            late -> {
-              caller.interrupt();
-              return null;
-            });
+        end.exceptionally(late -> {
+          caller.interrupt();
+          return null;
+        });
     Context before = Context.replace(Context.UNGUARDED);
     try {
       return request.call();

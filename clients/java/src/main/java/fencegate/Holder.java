@@ -11,7 +11,8 @@ public final class Holder {
       """
       select coalesce(label, ''), number, coalesce(service, ''), granted_at,
              (extract(epoch from expires_at - clock_timestamp()) * 1000)::bigint
-        from fencegate.fences where name = ? and held""";
+        from fencegate.fences where name = ? and held\
+      """;
 
   private final String label;
   private final long number;

@@ -25,7 +25,8 @@ final class LeaseRequirement {
         if not found then
           raise sqlstate 'ZN001' using message = 'fencegate: a write without a token';
         end if;
-      end $$""";
+      end $$\
+      """;
 
   private static final String NO_FENCE = "ZN001";
 

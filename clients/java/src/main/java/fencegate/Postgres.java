@@ -20,13 +20,15 @@ final class Postgres implements LeaseService {
   private static final String RELEASE =
       """
       select case when not fencegate.release(?, ?, end_writers => ?, unused => ?, failed => ?, job => ?)
-                  then (fencegate.fence_state(?)).number end, ?""";
+                  then (fencegate.fence_state(?)).number end, ?\
+      """;
 
   /** Whether the lease has ended in a way other than by its holder's release. */
   private static final String WAS_BROKEN =
       """
       select exists (select from fencegate.history
-                      where fence = ? and number = ? and outcome not in ('released', ?))""";
+                      where fence = ? and number = ? and outcome not in ('released', ?))\
+      """;
 
   private static final String TRANSACTION_STATES =
       "select array(select coalesce(pg_xact_status(id::xid8), '') from unnest(?::text[]) id)";

@@ -25,7 +25,8 @@ final class Preamble {
       """
       select set_config('role', name, true) from cast(? as text) name
        where has_schema_privilege(coalesce(nullif(name, 'none'), session_user),
-                                  to_regnamespace('fencegate')::oid, 'usage') is not false""";
+                                  to_regnamespace('fencegate')::oid, 'usage') is not false\
+      """;
 
   record Command(String text, List<String> words) {
     boolean setsIsolation() {

@@ -14,7 +14,8 @@ final class Refusals {
       """
       select fencegate.record_rejections('guard', array[?], array[r.fence], array[?], array[?::bigint],
                                          array[f.number], array[0::bigint], array[?::bigint]) is null
-        from (select ?::text as fence) r left join fencegate.fences f on f.name = r.fence""";
+        from (select ?::text as fence) r left join fencegate.fences f on f.name = r.fence\
+      """;
 
   /** More different refusals in one interval are not reported. */
   private static final int MAX_PENDING = 100;

@@ -22,7 +22,8 @@ final class Takeovers {
       select array(
         select n::int from unnest(?::text[], ?::text[]) with ordinality held(fence, token, n)
          where (fencegate.refusal(fence, sha256(convert_to(token, 'UTF8')))).reason = 'stale'
-           and not pg_is_in_recovery())""";
+           and not pg_is_in_recovery())\
+      """;
 
   private final Pool pool;
   private final Set<Grant> grants = new HashSet<>();

@@ -15,7 +15,7 @@ final class Threads {
   static Thread create(String name, Runnable work) {
     var thread = new Thread(null, work, "fencegate-" + name, 0, false);
     thread.setDaemon(true);
-    // From Java 21 on, a thread that inherits no thread-locals gets the system's class loader.
+    // A thread that inherits no thread-locals gets the system's class loader.
     thread.setContextClassLoader(Thread.currentThread().getContextClassLoader());
     return thread;
   }

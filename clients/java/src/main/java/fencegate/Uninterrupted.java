@@ -1,6 +1,5 @@
 package fencegate;
 
-import java.lang.reflect.Method;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
@@ -12,38 +11,19 @@ import java.util.function.Supplier;
  * closes the socket that it uses. The caller could then neither learn of a grant, nor release it.
  */
 final class Uninterrupted {
-  /** Null before Java 21. */
-  private static final Method IS_VIRTUAL = findIsVirtual();
-
   private static final Executor PLATFORM_THREADS =
       Executors.newCachedThreadPool(work -> Threads.create("request", work));
 
   private Uninterrupted() {}
 
   static <T> T get(Supplier<T> request) {
-    if (!isVirtual(Thread.currentThread())) {
+    if (!Thread.currentThread().isVirtual()) {
       return request.get();
     }
     try {
       return CompletableFuture.supplyAsync(request, PLATFORM_THREADS).join();
     } catch (CompletionException e) {
       throw e.getCause() instanceof RuntimeException cause ? cause : e;
-    }
-  }
-
-  private static boolean isVirtual(Thread thread) {
-    try {
-      return IS_VIRTUAL != null && (Boolean) IS_VIRTUAL.invoke(thread);
-    } catch (ReflectiveOperationException e) {
-      throw new AssertionError("Thread.isVirtual is public, and throws nothing", e);
-    }
-  }
-
-  private static Method findIsVirtual() {
-    try {
-      return Thread.class.getMethod("isVirtual");
-    } catch (NoSuchMethodException e) {
-      return null;
     }
   }
 }

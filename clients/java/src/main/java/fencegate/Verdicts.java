@@ -5,7 +5,8 @@ final class Verdicts {
   private static final String END_RUN =
       """
       select verdict = 'succeeded', reason, detail
-        from fencegate.end_run(?, ?, failed => ?, called_complete => ?, end_writers => ?)""";
+        from fencegate.end_run(?, ?, failed => ?, called_complete => ?, end_writers => ?)\
+      """;
   private static final String HAS_SUCCEEDED = "select fencegate.has_succeeded(?, ?)";
 
   private final Pool pool;

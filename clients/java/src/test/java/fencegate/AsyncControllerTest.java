@@ -149,12 +149,11 @@ class AsyncControllerTest {
   @CsvSource({"POST, /callable", "GET, /callable", "POST, /future", "POST, /stream"})
   void workWritesOnlyUnderACurrentToken(String method, String path) throws Exception {
     List<String> warnings =
-        warningsOf(
-            () -> {
-              var current = send(method, path);
-              MAY_WORK.release();
-              assertEquals("paid 1", current.get().body());
-            });
+        warningsOf(() -> {
+          var current = send(method, path);
+          MAY_WORK.release();
+          assertEquals("paid 1", current.get().body());
+        });
     assertEquals(List.of(), warnings);
     sql("update %s set paid = false", name);
 

@@ -183,13 +183,11 @@ public final class Fixtures {
   /** Asserts that the work fails for lack of a lease, and that the client logs that. */
   public static void assertNoLease(Executable work) {
     List<String> warnings =
-        warningsOf(
-            () -> {
-              Exception error = assertThrows(Exception.class, work);
-              assertTrue(
-                  Errors.causes(error).anyMatch(NoLeaseException.class::isInstance),
-                  error.toString());
-            });
+        warningsOf(() -> {
+          Exception error = assertThrows(Exception.class, work);
+          assertTrue(
+              Errors.causes(error).anyMatch(NoLeaseException.class::isInstance), error.toString());
+        });
     assertTrue(warnings.toString().contains("has no lease"), warnings.toString());
   }
 

@@ -60,12 +60,11 @@ class GuardTest {
       assertThrows(
           LeaseLostException.class,
           () ->
-              transaction.executeWithoutResult(
-                  status -> {
-                    jdbc.update("update " + table + " set paid = true");
-                    assertDoesNotThrow(() -> steal(fence));
-                    jdbc.update("update " + table + " set paid = true");
-                  }));
+              transaction.executeWithoutResult(status -> {
+                jdbc.update("update " + table + " set paid = true");
+                assertDoesNotThrow(() -> steal(fence));
+                jdbc.update("update " + table + " set paid = true");
+              }));
     }
     assertEquals(List.of(), paid(table));
   }
@@ -200,11 +199,10 @@ class GuardTest {
     try (var lease = LOCKS.lock(fence)) {
       var write =
           inThread(
-              lease.wrap(
-                  () -> {
-                    execute(connection, script.formatted("update " + table + " set paid = true"));
-                    return null;
-                  }));
+              lease.wrap(() -> {
+                execute(connection, script.formatted("update " + table + " set paid = true"));
+                return null;
+              }));
       eventually(() -> sql("select 1 from pg_locks where objid = 7 and not granted") != null);
       steal(fence);
       sql("select pg_advisory_unlock(7)");
@@ -239,12 +237,11 @@ class GuardTest {
         LeaseLostException.class,
         () ->
             new TransactionTemplate(new DataSourceTransactionManager(lazy))
-                .executeWithoutResult(
-                    status -> {
-                      LOCKS.tryLock(fence).orElseThrow().close();
-                      assertDoesNotThrow(() -> steal(fence));
-                      new JdbcTemplate(lazy).update("update " + table + " set paid = true");
-                    }));
+                .executeWithoutResult(status -> {
+                  LOCKS.tryLock(fence).orElseThrow().close();
+                  assertDoesNotThrow(() -> steal(fence));
+                  new JdbcTemplate(lazy).update("update " + table + " set paid = true");
+                }));
     assertEquals(List.of(), paid(table));
   }
 
@@ -297,10 +294,9 @@ class GuardTest {
       var write =
           inThread(lease.wrap(() -> script.execute("lock %s; delete from %1$s".formatted(table))));
       if (!hasTimeout) {
-        eventually(
-            () ->
-                sql("select 1 from pg_locks where relation = '%s'::regclass and not granted", table)
-                    != null);
+        eventually(() ->
+            sql("select 1 from pg_locks where relation = '%s'::regclass and not granted", table)
+                != null);
         script.cancel();
       }
       assertTrue(Errors.hasState(assertThrows(ExecutionException.class, write::get), "57014"));
@@ -412,13 +408,12 @@ class GuardTest {
     sql("create database %s", fence);
     var lease = LOCKS.lock(fence);
     var task =
-        lease.wrap(
-            () -> {
-              try (var other = new Fencegate(URL.replace("/postgres?", "/" + fence + "?"));
-                  var own = other.adopt(fence, "1-" + "0".repeat(32))) {
-                return assertThrows(LeaseLostException.class, () -> pay(connection, table, 1));
-              }
-            });
+        lease.wrap(() -> {
+          try (var other = new Fencegate(URL.replace("/postgres?", "/" + fence + "?"));
+              var own = other.adopt(fence, "1-" + "0".repeat(32))) {
+            return assertThrows(LeaseLostException.class, () -> pay(connection, table, 1));
+          }
+        });
     lease.close();
     task.call();
     assertEquals(List.of(), paid(table));
@@ -428,13 +423,12 @@ class GuardTest {
   void taskThatOutlivesItsLeaseWritesUnderALockOfItsOwn() throws Exception {
     var lease = LOCKS.lock(fence);
     var task =
-        lease.wrap(
-            () -> {
-              try (var own = LOCKS.lock(fence)) {
-                pay(connection, table, 1);
-              }
-              return assertThrows(LeaseLostException.class, () -> pay(connection, table, 2));
-            });
+        lease.wrap(() -> {
+          try (var own = LOCKS.lock(fence)) {
+            pay(connection, table, 1);
+          }
+          return assertThrows(LeaseLostException.class, () -> pay(connection, table, 2));
+        });
     lease.close();
     assertTrue(inThread(task).get().getMessage().contains("unguarded"));
     assertEquals(List.of(1), paid(table));

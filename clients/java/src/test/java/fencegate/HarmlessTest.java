@@ -34,7 +34,8 @@ class HarmlessTest {
       """
       drop table if exists harmless;
       create table harmless (id int primary key, other int unique deferrable initially deferred);
-      insert into harmless values (1), (2)""";
+      insert into harmless values (1), (2)\
+      """;
   private static final String MANY = "select n from generate_series(1, 200000) n";
 
   private interface Program {
@@ -184,21 +185,20 @@ class HarmlessTest {
     var source = new PGSimpleDataSource();
     source.setUrl(URL);
     return PROGRAMS.entrySet().stream()
-        .map(
-            entry ->
-                DynamicTest.dynamicTest(
-                    entry.getKey(),
-                    () -> {
-                      List<Object> plain = observe(source, autocommit, entry.getValue());
-                      String fence = name();
-                      try (var lease = LOCKS.lock(fence)) {
-                        assertEquals(
-                            plain,
-                            observe(LOCKS.guard(source), autocommit, entry.getValue()),
-                            entry.getKey());
-                      }
-                      assertFalse(isHeld(fence));
-                    }));
+        .map(entry ->
+            DynamicTest.dynamicTest(
+                entry.getKey(),
+                () -> {
+                  List<Object> plain = observe(source, autocommit, entry.getValue());
+                  String fence = name();
+                  try (var lease = LOCKS.lock(fence)) {
+                    assertEquals(
+                        plain,
+                        observe(LOCKS.guard(source), autocommit, entry.getValue()),
+                        entry.getKey());
+                  }
+                  assertFalse(isHeld(fence));
+                }));
   }
 
   private static List<Object> observe(DataSource source, boolean autocommit, Program program)
@@ -207,9 +207,8 @@ class HarmlessTest {
     var seen = new ArrayList<Object>();
     DataSource traced =
         ProxyDataSourceBuilder.create(source)
-            .afterQuery(
-                (call, queries) ->
-                    queries.forEach(query -> seen.add(call.isSuccess() + " " + query.getQuery())))
+            .afterQuery((call, queries) ->
+                queries.forEach(query -> seen.add(call.isSuccess() + " " + query.getQuery())))
             .build();
     try (Connection connection = traced.getConnection()) {
       connection.setAutoCommit(autocommit);

@@ -140,13 +140,12 @@ class JobsTest {
   void jobInsideATransactionEndsAsThatDoes(boolean commits, String outcome) throws Exception {
     String update = "update " + invoices() + " set paid = true";
     new TransactionTemplate(new DataSourceTransactionManager(source))
-        .executeWithoutResult(
-            status -> {
-              LOCKS.oncePer(fence, PERIOD, lease -> new JdbcTemplate(source).update(update));
-              if (!commits) {
-                status.setRollbackOnly();
-              }
-            });
+        .executeWithoutResult(status -> {
+          LOCKS.oncePer(fence, PERIOD, lease -> new JdbcTemplate(source).update(update));
+          if (!commits) {
+            status.setRollbackOnly();
+          }
+        });
     assertOutcome(outcome);
   }
 
@@ -276,21 +275,20 @@ class JobsTest {
     var terms = new Semaphore(0);
     var ends = new Semaphore(0);
     var leader =
-        inThread(
-            () -> {
-              LOCKS.lead(
-                  fence,
-                  LockOptions.defaults().withAllThreads(),
-                  lease -> {
-                    terms.release();
-                    try {
-                      Thread.sleep(Long.MAX_VALUE);
-                    } finally {
-                      ends.release();
-                    }
-                  });
-              return null;
-            });
+        inThread(() -> {
+          LOCKS.lead(
+              fence,
+              LockOptions.defaults().withAllThreads(),
+              lease -> {
+                terms.release();
+                try {
+                  Thread.sleep(Long.MAX_VALUE);
+                } finally {
+                  ends.release();
+                }
+              });
+          return null;
+        });
     try {
       terms.acquire();
       pay.accept(1);
@@ -319,14 +317,13 @@ class JobsTest {
       for (int expected : List.of(0, 1)) {
         Runnable task = expected == 0 ? () -> Fencegate.unguarded(query) : query;
         List<String> warnings =
-            warningsOf(
-                () ->
-                    locks.lead(
-                        fence,
-                        lease -> {
-                          query.run();
-                          CompletableFuture.runAsync(task).thenRunAsync(task).get();
-                        }));
+            warningsOf(() ->
+                locks.lead(
+                    fence,
+                    lease -> {
+                      query.run();
+                      CompletableFuture.runAsync(task).thenRunAsync(task).get();
+                    }));
         assertEquals(
             expected, warnings.stream().filter(text -> text.contains("withAllThreads")).count());
       }

@@ -43,14 +43,12 @@ class JtaTest {
     pool =
         AgroalDataSource.from(
             new AgroalDataSourceConfigurationSupplier()
-                .connectionPoolConfiguration(
-                    settings ->
-                        settings
-                            .maxSize(2)
-                            .transactionIntegration(jta)
-                            .connectionFactoryConfiguration(
-                                factory ->
-                                    factory.connectionProviderClass(provider).jdbcUrl(URL))));
+                .connectionPoolConfiguration(settings ->
+                    settings
+                        .maxSize(2)
+                        .transactionIntegration(jta)
+                        .connectionFactoryConfiguration(
+                            factory -> factory.connectionProviderClass(provider).jdbcUrl(URL))));
     source = LOCKS.guard(pool);
     table = invoices();
   }
@@ -91,9 +89,8 @@ class JtaTest {
     for (int id : List.of(1, 2)) {
       if (id == 2) {
         // The background release waits for this transaction.
-        eventually(
-            () ->
-                sql("select 1 from pg_locks where locktype = 'advisory' and not granted") != null);
+        eventually(() ->
+            sql("select 1 from pg_locks where locktype = 'advisory' and not granted") != null);
       }
       try (var lease =
           LOCKS

@@ -52,17 +52,16 @@ class LoanTest {
   /** Starts a task that pays the first invoice, and then waits with its transaction open. */
   private Future<Void> startTransaction(Ways.Way<Connection> rest) throws Exception {
     Future<Void> task =
-        onLoan(
-            () -> {
-              try (Connection connection = source.getConnection()) {
-                connection.setAutoCommit(false);
-                pay(connection, name, 1);
-                hasWritten.countDown();
-                mayGoOn.await();
-                rest.write(connection, new Ways.Row(name, 2));
-              }
-              return null;
-            });
+        onLoan(() -> {
+          try (Connection connection = source.getConnection()) {
+            connection.setAutoCommit(false);
+            pay(connection, name, 1);
+            hasWritten.countDown();
+            mayGoOn.await();
+            rest.write(connection, new Ways.Row(name, 2));
+          }
+          return null;
+        });
     hasWritten.await();
     return task;
   }
@@ -125,13 +124,12 @@ class LoanTest {
     Future<Void> task;
     try (var lease = LOCKS.lock(name)) {
       task =
-          startTransaction(
-              (connection, row) -> {
-                try (var own = LOCKS.lock(name)) {
-                  execute(connection, row.update());
-                  connection.commit();
-                }
-              });
+          startTransaction((connection, row) -> {
+            try (var own = LOCKS.lock(name)) {
+              execute(connection, row.update());
+              connection.commit();
+            }
+          });
       mayGoOn.countDown();
     }
     task.get();
@@ -157,11 +155,10 @@ class LoanTest {
       execute(other, "update %s set n = 7 where id = 2".formatted(name));
       Lease lease = LOCKS.lock(name);
       Future<Void> task =
-          startTransaction(
-              (connection, row) -> {
-                execute(connection, "update %s set n = 7 where id = 1".formatted(name));
-                connection.commit();
-              });
+          startTransaction((connection, row) -> {
+            execute(connection, "update %s set n = 7 where id = 1".formatted(name));
+            connection.commit();
+          });
       mayGoOn.countDown();
       eventually(() -> (Boolean) sql("select exists (%s)", blocked));
       var releaser = Threads.start("test", lease::release);
@@ -184,12 +181,11 @@ class LoanTest {
     sql("create role %s; grant all on %1$s to %1$s", name);
     Lease lease = LOCKS.lock(name);
     Future<Void> task =
-        startTransaction(
-            (connection, row) -> {
-              execute(connection, "set local role " + name);
-              execute(connection, row.update());
-              connection.commit();
-            });
+        startTransaction((connection, row) -> {
+          execute(connection, "set local role " + name);
+          execute(connection, row.update());
+          connection.commit();
+        });
     if (isLost) {
       steal(name);
     }

@@ -52,11 +52,10 @@ class OnceTest {
 
   /** A client whose caller is interrupted during the first request. */
   private static Fencegate clientThatIsInterrupted() {
-    return clientWithOutage(
-        () -> {
-          Thread.currentThread().interrupt();
-          return false;
-        });
+    return clientWithOutage(() -> {
+      Thread.currentThread().interrupt();
+      return false;
+    });
   }
 
   @Test
@@ -337,7 +336,8 @@ class OnceTest {
                 """
                 update fencegate.current_token set server_run = 'earlier', timeline = null where name = '%s';
                 select pg_terminate_backend(pid, 30000) from pg_stat_activity
-                 where application_name = '%1$s'""",
+                 where application_name = '%1$s'\
+                """,
                 fence);
     try (var locks = new Fencegate(URL + "&ApplicationName=" + fence)) {
       assertThrows(
@@ -400,13 +400,12 @@ class OnceTest {
     var source = isLazy ? new LazyConnectionDataSourceProxy(guarded) : guarded;
     Job<SQLException> job = lease -> pay(DataSourceUtils.getConnection(source), table, 1);
     new TransactionTemplate(new DataSourceTransactionManager(source))
-        .executeWithoutResult(
-            status -> {
-              assertEquals(RAN, assertDoesNotThrow(() -> LOCKS.oncePer(fence, PERIOD, job)));
-              if (!commits) {
-                status.setRollbackOnly();
-              }
-            });
+        .executeWithoutResult(status -> {
+          assertEquals(RAN, assertDoesNotThrow(() -> LOCKS.oncePer(fence, PERIOD, job)));
+          if (!commits) {
+            status.setRollbackOnly();
+          }
+        });
     assertEquals(commits ? List.of(1) : List.of(), paid(table));
     assertEquals(List.of(commits ? "released" : "failed"), history(fence));
   }

@@ -33,7 +33,8 @@ class PoolerTest {
             update %1$s set paid = true where id = n;
             commit;
           end loop;
-        end $$""",
+        end $$\
+        """,
         name);
     connection = LOCKS.guard(pool).getConnection();
     lease = LOCKS.lock(name);

@@ -34,12 +34,11 @@ class RenewerTest {
       delayMillis = 100;
       Instant limit = Instant.now().plus(TTL).plus(TTL.dividedBy(2));
       String areRenewed = "select min(expires_at) > '%s' from fencegate.fences where name ^@ '%s'";
-      eventually(
-          () -> {
-            Thread.sleep(delayMillis);
-            assertTrue(leases.stream().noneMatch(Lease::isLost));
-            return (Boolean) sql(areRenewed, limit, prefix);
-          });
+      eventually(() -> {
+        Thread.sleep(delayMillis);
+        assertTrue(leases.stream().noneMatch(Lease::isLost));
+        return (Boolean) sql(areRenewed, limit, prefix);
+      });
       delayMillis = 0;
     } finally {
       Context.replace(Context.EMPTY);

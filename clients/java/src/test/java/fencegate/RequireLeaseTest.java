@@ -130,11 +130,10 @@ class RequireLeaseTest {
     jdbc.setFetchSize(1);
     String query = "select case n when 3 then pay(?, 1) end from generate_series(1, 3) n";
     List<String> warnings =
-        warningsOf(
-            () ->
-                assertThrows(
-                    RuntimeException.class,
-                    () -> transactions.execute(status -> jdbc.queryForList(query, table))));
+        warningsOf(() ->
+            assertThrows(
+                RuntimeException.class,
+                () -> transactions.execute(status -> jdbc.queryForList(query, table))));
     assertTrue(warnings.toString().contains("has no lease"), warnings.toString());
     assertEquals(List.of(), paid(table));
   }

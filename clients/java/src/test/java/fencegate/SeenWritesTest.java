@@ -57,17 +57,17 @@ class SeenWritesTest {
   @CsvSource(
       textBlock =
           """
-      false, with a as (select 1) select from @ for update
-      false, delete from @ where false | delete from @ where false returning id
-      false, delete from @ | commit and chain | select 1
-      false, savepoint "a" | delete from @ | savepoint "A" | rollback to A
-      false, savepoint a | delete from @ | savepoint a | release a | rollback to a
-      true,  delete from @ returning id
-      true,  with a as (select 1) delete from @
-      true,  delete from @ | savepoint a | rollback to savepoint a
-      true,  select 1; drop table @
-      true,  create function @() returns int begin atomic select 1; end
-      """)
+          false, with a as (select 1) select from @ for update
+          false, delete from @ where false | delete from @ where false returning id
+          false, delete from @ | commit and chain | select 1
+          false, savepoint "a" | delete from @ | savepoint "A" | rollback to A
+          false, savepoint a | delete from @ | savepoint a | release a | rollback to a
+          true,  delete from @ returning id
+          true,  with a as (select 1) delete from @
+          true,  delete from @ | savepoint a | rollback to savepoint a
+          true,  select 1; drop table @
+          true,  create function @() returns int begin atomic select 1; end
+          """)
   void statementsShowAWrite(boolean hasWritten, String texts) throws Exception {
     assertOutcome(
         hasWritten,

@@ -134,11 +134,10 @@ class ShedLockResultTest {
     Work work = Work.of("FutureTask", () -> JDBC.update("update " + name + " set paid = true"));
     var task = new Runnable[1];
     Future<Integer> result =
-        run(
-            () -> {
-              task[0] = Lease.lendTo(work.action);
-              return work.future;
-            });
+        run(() -> {
+          task[0] = Lease.lendTo(work.action);
+          return work.future;
+        });
     steal(name);
     task[0].run();
     assertNotNull(lossIn(assertThrows(ExecutionException.class, result::get)));

@@ -38,7 +38,8 @@ class ShedLockTest {
   static final String TABLE =
       """
       create table if not exists shedlock (name text primary key, lock_until timestamp,
-                                           locked_at timestamp, locked_by text)""";
+                                           locked_at timestamp, locked_by text)\
+      """;
   private static final Duration LONG = Duration.ofMinutes(5);
   private static final Duration SHORT = Duration.ofMillis(50);
 
@@ -97,12 +98,11 @@ class ShedLockTest {
   @Test
   void lockCanBeUnlockedAfterAFailedExtension() throws Exception {
     SimpleLock lock = lock(fenced, SHORT, Duration.ZERO).orElseThrow();
-    eventually(
-        () ->
-            sql(
-                    "select 1 from shedlock where name = '%s' and lock_until < now() at time zone 'utc'",
-                    name)
-                != null);
+    eventually(() ->
+        sql(
+                "select 1 from shedlock where name = '%s' and lock_until < now() at time zone 'utc'",
+                name)
+            != null);
     assertTrue(lock.extend(LONG, Duration.ZERO).isEmpty());
     awaitSuccessor();
     lock.unlock();
@@ -195,16 +195,15 @@ class ShedLockTest {
       throws Exception {
     var runs = new AtomicInteger();
     new TransactionTemplate(new DataSourceTransactionManager(source))
-        .executeWithoutResult(
-            status -> {
-              for (int i = 0; i < 3; i++) {
-                Optional<SimpleLock> lock = lock(fenced, LONG, Duration.ofSeconds(atLeast));
-                lock.ifPresent(held -> runs.incrementAndGet());
-                new JdbcTemplate(source).execute("select 1");
-                lock.ifPresent(SimpleLock::unlock);
-              }
-              assertTrue(lock(plain, LONG, Duration.ZERO).isEmpty());
-            });
+        .executeWithoutResult(status -> {
+          for (int i = 0; i < 3; i++) {
+            Optional<SimpleLock> lock = lock(fenced, LONG, Duration.ofSeconds(atLeast));
+            lock.ifPresent(held -> runs.incrementAndGet());
+            new JdbcTemplate(source).execute("select 1");
+            lock.ifPresent(SimpleLock::unlock);
+          }
+          assertTrue(lock(plain, LONG, Duration.ZERO).isEmpty());
+        });
     assertEquals(expected, runs.get());
     assertFalse(isHeld(name));
     assertEquals(atLeast == 0, lock(plain, LONG, Duration.ZERO).isPresent());

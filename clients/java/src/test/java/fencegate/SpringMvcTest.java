@@ -122,7 +122,8 @@ class SpringMvcTest {
         """
         drop table if exists invoice;
         create table invoice (id int primary key, paid_by text);
-        insert into invoice select generate_series(1, 3)""");
+        insert into invoice select generate_series(1, 3)\
+        """);
     Tomcat tomcat = start(folder);
     var statuses = new ArrayList<Integer>();
     try {

@@ -88,12 +88,11 @@ class TwoClientsTest {
   void lockOfAnotherClientStandsInForALeaseThatHasEnded() throws Exception {
     Lease lease = LOCKS.lock(name);
     var task =
-        lease.wrap(
-            () -> {
-              try (var own = other.lock(name)) {
-                return payThrough(source, 1);
-              }
-            });
+        lease.wrap(() -> {
+          try (var own = other.lock(name)) {
+            return payThrough(source, 1);
+          }
+        });
     lease.close();
     assertEquals(1, task.call());
   }

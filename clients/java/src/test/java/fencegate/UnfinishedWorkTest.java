@@ -49,11 +49,10 @@ class UnfinishedWorkTest {
         }
       }
       List<String> warnings =
-          warningsOf(
-              () -> {
-                assertThrows(LeaseLostException.class, task.get()::run);
-                assertThrows(LeaseLostException.class, task.get()::run);
-              });
+          warningsOf(() -> {
+            assertThrows(LeaseLostException.class, task.get()::run);
+            assertThrows(LeaseLostException.class, task.get()::run);
+          });
       assertEquals(1, count(warnings, table), warnings.toString());
       assertEquals(List.of(), paid(table));
     }
@@ -92,11 +91,10 @@ class UnfinishedWorkTest {
     Job<RuntimeException> job =
         lease ->
             inThread(
-                lease.wrap(
-                    () -> {
-                      eventually(lease::isLost);
-                      return null;
-                    }));
+                lease.wrap(() -> {
+                  eventually(lease::isLost);
+                  return null;
+                }));
     assertEquals(JobResult.RAN, LOCKS.onceFor(name(), "2026-01-01", options, job));
   }
 

@@ -45,7 +45,8 @@ final class Ways {
       create table if not exists inbox (name text, id int);
       create or replace function pay_inbox() returns trigger language plpgsql as $$
       begin perform pay(new.name, new.id); return null; end $$;
-      create or replace trigger pay before insert on inbox for each row execute function pay_inbox()""";
+      create or replace trigger pay before insert on inbox for each row execute function pay_inbox()\
+      """;
 
   /**
    * The invoice to pay.
@@ -185,18 +186,15 @@ final class Ways {
         "a cursor that a function has returned",
         (c, row) -> {
           String name = Fixtures.name();
-          withoutLeases(
-              () ->
-                  c.createStatement()
-                      .execute("declare " + name + " cursor with hold for select 1"));
+          withoutLeases(() ->
+              c.createStatement().execute("declare " + name + " cursor with hold for select 1"));
           ResultSet cursor =
-              withoutLeases(
-                  () -> {
-                    ResultSet rows =
-                        c.createStatement().executeQuery("select '" + name + "'::refcursor");
-                    rows.next();
-                    return (ResultSet) rows.getObject(1);
-                  });
+              withoutLeases(() -> {
+                ResultSet rows =
+                    c.createStatement().executeQuery("select '" + name + "'::refcursor");
+                rows.next();
+                return (ResultSet) rows.getObject(1);
+              });
           execute(cursor.getStatement().getConnection(), row.update());
         });
     both("unwrap", (c, row) -> execute(c.unwrap(Connection.class), row.update()));
@@ -309,16 +307,15 @@ final class Ways {
           List<Connection> all =
               withoutLeases(() -> List.of(source.getConnection(), source.getConnection()));
           var others =
-              Fixtures.inThread(
-                  () -> {
-                    Fixtures.eventually(
-                        () -> pool.getHikariPoolMXBean().getThreadsAwaitingConnection() > 0);
-                    for (Connection connection : all) {
-                      execute(connection, "select 1");
-                      connection.close();
-                    }
-                    return null;
-                  });
+              Fixtures.inThread(() -> {
+                Fixtures.eventually(
+                    () -> pool.getHikariPoolMXBean().getThreadsAwaitingConnection() > 0);
+                for (Connection connection : all) {
+                  execute(connection, "select 1");
+                  connection.close();
+                }
+                return null;
+              });
           try {
             new JdbcTemplate(source).update(row.update());
           } finally {
@@ -381,10 +378,8 @@ final class Ways {
           var outer = new TransactionTemplate(manager);
           var inner = new TransactionTemplate(manager);
           inner.setPropagationBehavior(propagation);
-          outer.executeWithoutResult(
-              status ->
-                  inner.executeWithoutResult(
-                      same -> new JdbcTemplate(source).update(row.update())));
+          outer.executeWithoutResult(status ->
+              inner.executeWithoutResult(same -> new JdbcTemplate(source).update(row.update())));
         });
   }
 
@@ -410,30 +405,28 @@ final class Ways {
   private static void after(String name, Way<Connection> ending) {
     AFTER_AN_ENDING.put(
         "after " + name,
-        connected(
-            (c, row) -> {
-              c.setAutoCommit(false);
-              ending.write(c, row);
-              row.midway.call();
-              execute(c, row.update());
-              c.commit();
-            }));
+        connected((c, row) -> {
+          c.setAutoCommit(false);
+          ending.write(c, row);
+          row.midway.call();
+          execute(c, row.update());
+          c.commit();
+        }));
   }
 
   /** Each text gets a new name for its objects. */
   private static void changing(String name, String setup, String change, String hasChanged) {
     OTHER_OBJECTS.put(
         name,
-        connected(
-            (c, row) -> {
-              String object = Fixtures.name();
-              sql(setup, object);
-              try {
-                execute(c, change.formatted(object));
-              } finally {
-                sql(row.update() + " and " + hasChanged, object);
-              }
-            }));
+        connected((c, row) -> {
+          String object = Fixtures.name();
+          sql(setup, object);
+          try {
+            execute(c, change.formatted(object));
+          } finally {
+            sql(row.update() + " and " + hasChanged, object);
+          }
+        }));
   }
 
   private static void across(String name, Way<Connection> way) {

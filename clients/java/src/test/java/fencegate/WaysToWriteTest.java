@@ -127,28 +127,26 @@ class WaysToWriteTest {
       Map<String, Way<DataSource>> ways, DataSource pool, boolean keepsToken) {
     DataSource source = LOCKS.guard(pool);
     return ways.entrySet().stream()
-        .map(
-            way ->
-                DynamicTest.dynamicTest(
-                    way.getKey(),
-                    () ->
-                        assertAll(
-                            way.getKey(),
-                            () -> checkOpenTable(way.getValue(), source),
-                            () -> checkLoan(way.getValue(), source),
-                            () -> checkRequiredLease(way.getValue(), STRICT_LOCKS.guard(pool)),
-                            () -> {
-                              if (keepsToken) {
-                                checkProtectedTable(way.getValue(), source);
-                              }
-                            })));
+        .map(way ->
+            DynamicTest.dynamicTest(
+                way.getKey(),
+                () ->
+                    assertAll(
+                        way.getKey(),
+                        () -> checkOpenTable(way.getValue(), source),
+                        () -> checkLoan(way.getValue(), source),
+                        () -> checkRequiredLease(way.getValue(), STRICT_LOCKS.guard(pool)),
+                        () -> {
+                          if (keepsToken) {
+                            checkProtectedTable(way.getValue(), source);
+                          }
+                        })));
   }
 
   private static Stream<DynamicTest> rejections(DataSource pool) {
     return Ways.ACROSS_TRANSACTIONS.entrySet().stream()
-        .map(
-            way ->
-                DynamicTest.dynamicTest(way.getKey(), () -> checkRejected(way.getValue(), pool)));
+        .map(way ->
+            DynamicTest.dynamicTest(way.getKey(), () -> checkRejected(way.getValue(), pool)));
   }
 
   private static void checkRejected(Way<DataSource> way, DataSource pool) throws Exception {
@@ -188,11 +186,10 @@ class WaysToWriteTest {
     try (Lease held = LOCKS.lock(name())) {
       way.write(source, new Row(open, 2));
       late =
-          held.wrap(
-              () -> {
-                way.write(source, new Row(open, 3));
-                return null;
-              });
+          held.wrap(() -> {
+            way.write(source, new Row(open, 3));
+            return null;
+          });
     }
     var errors = new ArrayList<Exception>();
     errors.add(errorOf(late));
@@ -205,11 +202,10 @@ class WaysToWriteTest {
       // The second time, the client knows of the loss.
       for (int id : List.of(4, 5)) {
         errors.add(
-            errorOf(
-                () -> {
-                  way.write(source, new Row(open, id, loss, LOCKS));
-                  return null;
-                }));
+            errorOf(() -> {
+              way.write(source, new Row(open, id, loss, LOCKS));
+              return null;
+            }));
         assertTrue(stale.isLost(), "a refused write marks the lease as lost");
       }
     } finally {

@@ -23,11 +23,10 @@ public final class FencedTaskExecutor implements LockingTaskExecutor {
   public void executeWithLock(Runnable task, LockConfiguration configuration) {
     Runnable recorded =
         () ->
-            FencedLockProvider.recordOutcome(
-                () -> {
-                  task.run();
-                  return null;
-                });
+            FencedLockProvider.recordOutcome(() -> {
+              task.run();
+              return null;
+            });
     executor.executeWithLock(recorded, configuration);
   }
 
@@ -35,11 +34,10 @@ public final class FencedTaskExecutor implements LockingTaskExecutor {
   public void executeWithLock(Task task, LockConfiguration configuration) throws Throwable {
     Task recorded =
         () ->
-            FencedLockProvider.recordOutcome(
-                () -> {
-                  task.call();
-                  return null;
-                });
+            FencedLockProvider.recordOutcome(() -> {
+              task.call();
+              return null;
+            });
     executor.executeWithLock(recorded, configuration);
   }
 

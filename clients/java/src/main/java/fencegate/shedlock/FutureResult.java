@@ -73,24 +73,22 @@ final class FutureResult {
 
   private Future<?> endAfter(CompletionStage<?> stage) {
     var unlocked = new CompletableFuture<Object>();
-    stage.whenComplete(
-        (value, error) -> {
-          try {
-            end(error == null);
-          } finally {
-            if (error == null) {
-              unlocked.complete(value);
-            } else {
-              unlocked.completeExceptionally(error);
-            }
-          }
-        });
-    unlocked.whenComplete(
-        (value, error) -> {
-          if (unlocked.isCancelled()) {
-            stage.toCompletableFuture().cancel(true);
-          }
-        });
+    stage.whenComplete((value, error) -> {
+      try {
+        end(error == null);
+      } finally {
+        if (error == null) {
+          unlocked.complete(value);
+        } else {
+          unlocked.completeExceptionally(error);
+        }
+      }
+    });
+    unlocked.whenComplete((value, error) -> {
+      if (unlocked.isCancelled()) {
+        stage.toCompletableFuture().cancel(true);
+      }
+    });
     return unlocked;
   }
 

@@ -52,14 +52,13 @@ final class AsyncMethods implements BeanPostProcessor {
 
     Call(MethodInvocation invocation) {
       borrowing =
-          Lease.lendTo(
-              () -> {
-                try {
-                  result = invocation.proceed();
-                } catch (Throwable e) {
-                  failure = e;
-                }
-              });
+          Lease.lendTo(() -> {
+            try {
+              result = invocation.proceed();
+            } catch (Throwable e) {
+              failure = e;
+            }
+          });
     }
 
     Object proceed() throws Throwable {

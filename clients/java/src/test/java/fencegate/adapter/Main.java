@@ -478,11 +478,10 @@ public final class Main {
     String kind = words.size() > 3 ? words.get(3) : "";
     leader =
         new Thread(
-            new FutureTask<>(
-                () -> {
-                  locks.lead(words.get(2), options, own -> work(own, kind));
-                  return null;
-                }));
+            new FutureTask<>(() -> {
+              locks.lead(words.get(2), options, own -> work(own, kind));
+              return null;
+            }));
     leader.setDaemon(true);
     leader.start();
     return "started";

@@ -68,7 +68,8 @@ class AutoConfigurationTest {
     sql(
         """
         create table if not exists shedlock (name text primary key, lock_until timestamp,
-                                             locked_at timestamp, locked_by text)""");
+                                             locked_at timestamp, locked_by text)\
+        """);
   }
 
   private static SpringApplicationBuilder application(Class<?>... parts) {
@@ -131,9 +132,8 @@ class AutoConfigurationTest {
     var builder =
         new SpringApplicationBuilder(Application.class)
             .web(WebApplicationType.NONE)
-            .initializers(
-                (GenericApplicationContext context) ->
-                    context.getBeanFactory().registerSingleton("details", details));
+            .initializers((GenericApplicationContext context) ->
+                context.getBeanFactory().registerSingleton("details", details));
     try (var application =
         builder.run("--spring.flyway.enabled=false", "--spring.main.banner-mode=off")) {
       assertGuards(application);
@@ -346,11 +346,10 @@ class AutoConfigurationTest {
       var hasEnded = new CompletableFuture<Void>();
       Lease lease = application.getBean(Fencegate.class).lock(table);
       Future<?> task =
-          start.apply(
-              () -> {
-                hasEnded.join();
-                return jdbc.update("update " + table + " set paid = true where id = ?", id);
-              });
+          start.apply(() -> {
+            hasEnded.join();
+            return jdbc.update("update " + table + " set paid = true where id = ?", id);
+          });
       if (id == 2) {
         steal(table);
       }

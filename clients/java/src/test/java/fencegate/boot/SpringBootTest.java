@@ -79,7 +79,8 @@ class SpringBootTest {
         create table invoice (id int primary key, paid_by text);
         insert into invoice values (7, null);
         create table shedlock (name text primary key, lock_until timestamp, locked_at timestamp,
-                               locked_by text)""");
+                               locked_by text)\
+        """);
   }
 
   /** Stalls one run until another one has paid. Returns the error of the first, or null. */
@@ -87,21 +88,18 @@ class SpringBootTest {
     var hasRead = new CompletableFuture<Void>();
     var result = new CompletableFuture<String>();
     var stalled =
-        inThread(
-            () -> {
-              billing.bill(
-                  () -> {
-                    hasRead.complete(null);
-                    return result.join();
-                  });
-              return null;
-            });
-    eventually(() -> hasRead.isDone() || stalled.isDone());
-    eventually(
-        () -> {
-          billing.bill(() -> "successor");
-          return sql("select paid_by from invoice") != null;
+        inThread(() -> {
+          billing.bill(() -> {
+            hasRead.complete(null);
+            return result.join();
+          });
+          return null;
         });
+    eventually(() -> hasRead.isDone() || stalled.isDone());
+    eventually(() -> {
+      billing.bill(() -> "successor");
+      return sql("select paid_by from invoice") != null;
+    });
     result.complete("stalled");
     try {
       stalled.get();
@@ -116,7 +114,8 @@ class SpringBootTest {
     return sql(
         """
         select h.outcome from fencegate.history h join fencegate.fences f using (number)
-         where h.fence = 'billing' and f.name = 'billing' and h.job""");
+         where h.fence = 'billing' and f.name = 'billing' and h.job\
+        """);
   }
 
   @Test
@@ -143,10 +142,9 @@ class SpringBootTest {
       var entities =
           SharedEntityManagerCreator.createSharedEntityManager(
               application.getBean(EntityManagerFactory.class));
-      assertNoLease(
-          () ->
-              transactions.executeWithoutResult(
-                  status -> entities.find(Invoice.class, 7).pay("no lease")));
+      assertNoLease(() ->
+          transactions.executeWithoutResult(
+              status -> entities.find(Invoice.class, 7).pay("no lease")));
       assertNull(sql("select paid_by from invoice"));
       application.getBean(Billing.class).bill(() -> "job");
       assertEquals("job", transactions.execute(status -> entities.find(Invoice.class, 7).paidBy));

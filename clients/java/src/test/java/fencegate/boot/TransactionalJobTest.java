@@ -68,7 +68,8 @@ class TransactionalJobTest {
         drop table if exists invoice;
         create table invoice (id int primary key,
                               paid_by text check (paid_by <> 'invalid') unique deferrable initially deferred);
-        insert into invoice values (7, null), (8, 'duplicate')""");
+        insert into invoice values (7, null), (8, 'duplicate')\
+        """);
   }
 
   private static Invoice invoice() {
@@ -114,13 +115,12 @@ class TransactionalJobTest {
 
   @Test
   void jobIsDoneAfterTheCommit() throws Exception {
-    transactions.executeWithoutResult(
-        status -> {
-          locks.onceFor(fence, DAY, lease -> invoice().paidBy = "job");
-          // It is this transaction that keeps the lock, so a skip as "running elsewhere" would lie.
-          assertThrows(
-              IllegalStateException.class, () -> locks.onceFor(fence, "2026-12-02", lease -> {}));
-        });
+    transactions.executeWithoutResult(status -> {
+      locks.onceFor(fence, DAY, lease -> invoice().paidBy = "job");
+      // It is this transaction that keeps the lock, so a skip as "running elsewhere" would lie.
+      assertThrows(
+          IllegalStateException.class, () -> locks.onceFor(fence, "2026-12-02", lease -> {}));
+    });
     assertEquals("job", sql("select paid_by from invoice where id = 7"));
     assertEquals(ALREADY_DONE, locks.onceFor(fence, DAY, lease -> {}));
   }
@@ -133,19 +133,17 @@ class TransactionalJobTest {
     nested.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED);
     String pay = "update invoice set paid_by = 'job' where id = 7";
     Runnable job = () -> locks.onceFor(fence, DAY, lease -> new JdbcTemplate(source).update(pay));
-    nested.executeWithoutResult(
-        outer -> {
-          if (!undoesJob) {
-            job.run();
-          }
-          nested.executeWithoutResult(
-              inner -> {
-                if (undoesJob) {
-                  job.run();
-                }
-                inner.setRollbackOnly();
-              });
-        });
+    nested.executeWithoutResult(outer -> {
+      if (!undoesJob) {
+        job.run();
+      }
+      nested.executeWithoutResult(inner -> {
+        if (undoesJob) {
+          job.run();
+        }
+        inner.setRollbackOnly();
+      });
+    });
     assertEquals(undoesJob ? RAN : ALREADY_DONE, locks.onceFor(fence, DAY, lease -> {}));
   }
 
@@ -159,11 +157,10 @@ class TransactionalJobTest {
                 fence,
                 DAY,
                 lease -> {
-                  transactions.executeWithoutResult(
-                      status -> {
-                        invoice().paidBy = paidBy;
-                        lease.complete();
-                      });
+                  transactions.executeWithoutResult(status -> {
+                    invoice().paidBy = paidBy;
+                    lease.complete();
+                  });
                   throw new ArithmeticException();
                 }));
     boolean isPaid = sql("select paid_by from invoice where id = 7") != null;
@@ -174,11 +171,10 @@ class TransactionalJobTest {
   @Test
   void exactlyOnceNeedsItsTransactionInsideTheJob() {
     var options = LockOptions.defaults().withExactlyOnce();
-    transactions.executeWithoutResult(
-        status ->
-            assertThrows(
-                IllegalStateException.class,
-                () -> locks.onceFor(fence, DAY, options, lease -> fail())));
+    transactions.executeWithoutResult(status ->
+        assertThrows(
+            IllegalStateException.class,
+            () -> locks.onceFor(fence, DAY, options, lease -> fail())));
     assertEquals(
         RAN,
         locks.onceFor(

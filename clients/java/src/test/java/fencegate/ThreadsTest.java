@@ -8,17 +8,10 @@ import java.time.Duration;
 import java.util.concurrent.FutureTask;
 import org.junit.jupiter.api.Test;
 
-/** Threads changed with Java 21. `tests/run/java versions` also runs this on the newest Java. */
+/** Interrupts of virtual threads, and the class loader of the client's own threads. */
 @SuppressWarnings("try") // A lease guards its block without being named in it.
-class NewerJavaTest {
+class ThreadsTest {
   private final String fence = name();
-
-  /** Starts a virtual thread where there are such. */
-  private static Thread start(Runnable task) throws ReflectiveOperationException {
-    return Runtime.version().feature() < 21
-        ? Threads.start("test", task)
-        : (Thread) Thread.class.getMethod("startVirtualThread", Runnable.class).invoke(null, task);
-  }
 
   @Test
   void threadThatIsInterruptedDuringItsRequestLeavesNoLock() throws Exception {
@@ -28,7 +21,7 @@ class NewerJavaTest {
             () -> assertThrows(InterruptedException.class, () -> LOCKS.lock(fence, options)));
     sql("begin; lock table fencegate.current_token in exclusive mode");
     try {
-      Thread thread = start(request);
+      Thread thread = Thread.startVirtualThread(request);
       eventually(
           () -> sql("select 1 from pg_locks where locktype = 'relation' and not granted") != null);
       thread.interrupt();
@@ -42,14 +35,13 @@ class NewerJavaTest {
   @Test
   void interruptedThreadReleases() throws Exception {
     var holder =
-        new FutureTask<>(
-            () -> {
-              try (var lease = LOCKS.lock(fence)) {
-                Thread.currentThread().interrupt();
-              }
-              return Thread.interrupted() && !isHeld(fence);
-            });
-    start(holder);
+        new FutureTask<>(() -> {
+          try (var lease = LOCKS.lock(fence)) {
+            Thread.currentThread().interrupt();
+          }
+          return Thread.interrupted() && !isHeld(fence);
+        });
+    Thread.startVirtualThread(holder);
     assertTrue(holder.get());
   }
 
