@@ -1,3 +1,3 @@
 module fencegate.invalid/fencegate
 
-go 1.23
+go 1.27

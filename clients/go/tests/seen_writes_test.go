@@ -32,7 +32,7 @@ var showsWrite = map[string]bool{
 // abort sends the statements, and then makes their transaction fail.
 func (f *fixture) abort(statements string, send func(string) error) error {
 	statements = strings.ReplaceAll(statements, "INSERT", insert+" returning n")
-	for _, text := range strings.Split(statements, " | ") {
+	for text := range strings.SplitSeq(statements, " | ") {
 		if err := send(f.sql(text)); err != nil && !errors.Is(err, sql.ErrNoRows) {
 			return err
 		}

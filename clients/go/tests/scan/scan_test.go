@@ -1,5 +1,3 @@
-//go:build go1.27
-
 // Package scan tests driver.RowsColumnScanner. It has few imports, because it needs a compiler of its own.
 package scan
 
