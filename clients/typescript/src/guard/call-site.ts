@@ -14,7 +14,7 @@ export function captureCallSite(): CallSite {
   const limit = Error.stackTraceLimit
   // An assignment would throw if the program has frozen `Error`.
   Reflect.set(Error, 'stackTraceLimit', MAX_FRAMES)
-  // Unlike `Error.captureStackTrace` in Node.js 20, this formats the stack only when it is read.
+  // This formats the stack only when it is read.
   const callSite = new Error('the statement was sent here')
   Reflect.set(Error, 'stackTraceLimit', limit)
   return callSite

@@ -29,15 +29,13 @@ export class Decimal {
 
 export type KeyValue = string | number | bigint | boolean | Decimal | Date | Uint8Array
 
-// Node.js 20 gives no access to the text of a number. So both directions pass it through a string, with a
-// random prefix that no other string has.
-
 /**
  * Parses a row, a list of rows, or a function's result. A column's fraction is always a `Decimal`. Inside a
  * column's value it is a `number` where that loses no digit, because a copy of a `Decimal` is no number.
  * `alwaysDecimal` turns that exception off. `envelopeDepth` objects and arrays surround each such value.
  */
 export function parseJson(text: string, alwaysDecimal: boolean, envelopeDepth = 0): unknown {
+  // A reviver does not know a number's depth. So the number passes through a string with a random prefix.
   const prefix = randomUUID()
   let columnDepth = envelopeDepth
   let depth = 0
@@ -60,16 +58,17 @@ export function parseJson(text: string, alwaysDecimal: boolean, envelopeDepth = 
   })
 }
 
+// TypeScript's library lacks this function.
+const { rawJSON } = JSON as JSON & { rawJSON: (text: string) => unknown }
+
 export function toJson(value: object): string {
-  const prefix = randomUUID()
-  const marked = JSON.stringify(value, function (this: Record<string, unknown>, name, converted: unknown) {
+  return JSON.stringify(value, function (this: Record<string, unknown>, name, converted: unknown) {
     const given = this[name]
-    if (typeof given === 'bigint' || given instanceof Decimal) return prefix + String(given)
+    if (typeof given === 'bigint' || given instanceof Decimal) return rawJSON(String(given))
     // JSON would turn NaN and an invalid date into null.
     if (typeof given === 'number' && !Number.isFinite(given)) return String(given)
     return given instanceof Date || given instanceof Uint8Array ? toText(given) : converted
   })
-  return marked.replace(new RegExp(`"${prefix}([^"]*)"`, 'g'), '$1')
 }
 
 /** Returns the value as one would type it in psql. */
