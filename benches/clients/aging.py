@@ -1,7 +1,5 @@
 """What old versions of rows and old fences cost."""
 
-from __future__ import annotations
-
 import statistics
 import time
 

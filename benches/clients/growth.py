@@ -1,7 +1,5 @@
 """How the cost of many fences and many tables grows, for ten times as many."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Instructions that Postgres executes for a lease or a write. callgrind counts them, whatever the load."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import uuid

@@ -1,7 +1,5 @@
 """What the CLI's commands cost in a database with many tables, fences or rows."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -5,8 +5,6 @@
 explains the rows.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

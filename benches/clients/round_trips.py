@@ -8,8 +8,6 @@ set if PgBouncer is behind it. The worker reads one order from each line, and pr
     lock           acquire a lock for ten minutes. All later orders run under it
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """The Python worker of round_trips.py, which describes its orders."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Many locks in one process, and many processes for one lock."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

@@ -5,8 +5,6 @@ holds the lock in each turn. It answers with a line that has the start and the e
 seconds of the monotonic clock, which the processes of a machine share.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -1,7 +1,5 @@
 """The Python worker of turns.py, which describes its orders and answers."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

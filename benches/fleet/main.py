@@ -8,8 +8,6 @@ The program fails if a lease is lost, if a gateway exceeds the memory limit in d
 normal before the crowd and a minute after it. FENCEGATE_TEST_PROGRAM should name an optimized build.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -410,7 +410,7 @@ for line in sys.stdin:
         answer, last_error = "LeaseLost", str(error)
     except fencegate.LockHeld as error:
         answer, last_error = type(error).__name__, str(error)
-    except (Interrupted, asyncio.CancelledError):
+    except Interrupted, asyncio.CancelledError:
         answer = "interrupted"
     except WorkFailed:
         answer = "failed"

@@ -8,8 +8,6 @@ The table is not protected, so only the clients stand between a stale worker and
 writes past them, and has to lose an update.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -4,8 +4,6 @@ job_adapter.py cli     runs each job with `fencegate run`
 job_adapter.py http    sends the requests of docs/scheduled-jobs.md to the gateway at GATEWAY_URL
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A process that uses the tested client through its adapter."""
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

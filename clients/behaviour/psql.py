@@ -1,7 +1,5 @@
 """The test's own access to the database. It uses psql, so that it needs no package for Python."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

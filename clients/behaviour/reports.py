@@ -6,8 +6,6 @@ clients/servers.py clients/behaviour/reports.py
 The CLI formats the views by itself, because it also reads SQLite and gateways. The others print sql/reports.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

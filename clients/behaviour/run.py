@@ -93,8 +93,6 @@ After any other error the answer is `error` and its message. The test then repea
 would.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """What the steps in situations.txt mean."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A streaming standby of the test's database."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

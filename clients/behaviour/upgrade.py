@@ -6,8 +6,6 @@
 RELEASE is a checkout in which these clients are built. tests/run/released-clients makes one.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -6,8 +6,6 @@ Each service is a process with the file's command and variables. Installed progr
 ports on loopback for the network, and SIGSTOP for `docker compose pause`.
 """
 
-from __future__ import annotations
-
 import functools
 import graphlib
 import json

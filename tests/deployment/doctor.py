@@ -5,8 +5,6 @@
 With ZooKeeper, only the lock service is taken away, because the rest is the same.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

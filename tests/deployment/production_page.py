@@ -3,8 +3,6 @@
 python3 tests/deployment/production_page.py etcd      # or zookeeper
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

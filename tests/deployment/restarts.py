@@ -9,8 +9,6 @@ ZooKeeper has its default settings, so it shortens the workers' TTL of ten minut
 Neither worker handles any error, so each must end with its first lease, and with each step written once.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

@@ -1,7 +1,5 @@
 """What the shipped proxies repeat and reject, and whether the shipped memory limit holds with TLS."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

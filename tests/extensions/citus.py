@@ -6,8 +6,6 @@
 FENCEGATE_TEST_POSTGRES=/path/to/bin chooses a Postgres that has Citus.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """A Postgres server with an extension that has to be installed already."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

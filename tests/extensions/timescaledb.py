@@ -4,8 +4,6 @@
 FENCEGATE_TEST_POSTGRES=/path/to/bin chooses a Postgres that has TimescaleDB.
 """
 
-from __future__ import annotations
-
 import psycopg
 from node import Node
 

@@ -4,8 +4,6 @@ Java, Go and Python send requests to a gateway on etcd. TypeScript is type-check
 programs in this folder compile only beside a generated client, so their linters run here, too.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

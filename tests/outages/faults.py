@@ -1,7 +1,5 @@
 """The faults of the matrix. Each is a context manager that breaks one part, and repairs it at its end."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -10,8 +10,6 @@ Beside its workers, a plain SQL client shows how long the outage is without fenc
 FENCEGATE_TEST_PROGRAM chooses another program than target/debug/fencegate.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import signal

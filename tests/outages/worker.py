@@ -8,8 +8,6 @@ With the variable SERIAL, it takes ten steps a second, but each step waits for i
 leaves no backlog, so the worker can be compared with plain_sql.py.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

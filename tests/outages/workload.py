@@ -1,7 +1,5 @@
 """Runs the workers during one fault, and collects their calls."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -5,11 +5,9 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from .servers import program
 
-Result = TypeVar("Result")
 TIMEOUT = 90
 
 
@@ -21,7 +19,7 @@ def memory_kib(pid: int, kind: str) -> int:
     return int(re.findall(rf"{kind}:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0])
 
 
-def wait_until(event: str, observe: Callable[[], Result]) -> Result:
+def wait_until[Result](event: str, observe: Callable[[], Result]) -> Result:
     give_up = time.monotonic() + TIMEOUT
     while not (observed := observe()):
         assert time.monotonic() < give_up, f"waited {TIMEOUT} seconds until {event}"

@@ -1,7 +1,5 @@
 """The production setup with three servers for the locks, and two standbys for Postgres."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -33,8 +33,6 @@ FENCEGATE_TEST_POSTGRES=/path/to/bin chooses another Postgres, FENCEGATE_TEST_PR
 target/debug/fencegate.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -7,8 +7,6 @@ A test uses `Network` in its own process, or starts this file, so that a busy te
 The ports are on loopback. The signals `NORMAL`, `SLOW` and `CUT` set the state of that process.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import signal

@@ -1,7 +1,5 @@
 """The production setup with three Postgres nodes under Patroni, in synchronous mode."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from http.client import HTTPConnection

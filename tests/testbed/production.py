@@ -5,8 +5,6 @@ because the tests have their own table `invoice`. Everything else is as shipped,
 default limits and timeouts.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -1,7 +1,5 @@
 """Private servers on loopback: Postgres, PgBouncer, Redis, etcd, ZooKeeper and gateways."""
 
-from __future__ import annotations
-
 import glob
 import os
 import platform

@@ -9,8 +9,6 @@ names another database with fencegate's schema, such as one with Citus. SEEDS=10
 and FENCEGATE_SEED=7 repeats one.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

@@ -3,8 +3,6 @@
 Their triggers write to a second table. The SQL of an upsert has one statement for each row.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

@@ -1,7 +1,5 @@
 """Generated pairs of tables. The gateway serves one table of a pair, and plain SQL writes its twin."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

@@ -1,7 +1,5 @@
 """Generated requests, each with the SQL that a user would write instead. `{table}` stands for the table."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

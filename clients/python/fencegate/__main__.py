@@ -1,7 +1,5 @@
 """Prepares a database for locks, and shows them, without the program `fencegate`."""
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import os

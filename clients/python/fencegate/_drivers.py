@@ -1,7 +1,5 @@
 """The connections of psycopg, psycopg2 and asyncpg, as all rooms see them: below any tracer."""
 
-from __future__ import annotations
-
 import selectors
 import sys
 from collections.abc import Iterable

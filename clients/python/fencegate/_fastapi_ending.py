@@ -13,8 +13,6 @@ route. After the response or an error, it therefore ends without that token, unl
 changes of the route. A transaction that has entered the fence stays guarded in any case.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import math

@@ -11,8 +11,6 @@ With such a version, the dependencies of every route end after the response, and
 `scope="function"`.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import traceback

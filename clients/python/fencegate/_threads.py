@@ -1,7 +1,5 @@
 """Threads of fencegate's own, its clock, and what becomes of its state in a forked process."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextvars
@@ -14,9 +12,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Generic, TypeVar, cast
-
-Result = TypeVar("Result")
+from typing import Any, cast
 
 # How long a background thread stays without work.
 IDLE_THREAD_TIMEOUT = 3.0
@@ -37,7 +33,7 @@ def in_thread(function: Callable[[], object], name: str = "fencegate") -> thread
     return thread
 
 
-async def wait_in_thread(function: Callable[[], Result]) -> Result:
+async def wait_in_thread[Result](function: Callable[[], Result]) -> Result:
     """Like asyncio.to_thread, in a thread of its own: those of the event loop may all wait for this lock.
 
     If the caller is cancelled, the function still runs to its end.
@@ -45,7 +41,9 @@ async def wait_in_thread(function: Callable[[], Result]) -> Result:
     return await start_in_thread(function)[1]
 
 
-def start_in_thread(function: Callable[[], Result]) -> tuple[threading.Thread, asyncio.Future[Result]]:
+def start_in_thread[Result](
+    function: Callable[[], Result],
+) -> tuple[threading.Thread, asyncio.Future[Result]]:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Result] = loop.create_future()
 
@@ -173,7 +171,7 @@ def _unpatched(name: str) -> Any:
 _inherited: list[object] = []
 
 
-class PerProcess(Generic[Result]):
+class PerProcess[Result]:
     """A value that each process makes for itself. It compares process ids: uWSGI calls no hook at a fork."""
 
     def __init__(self, make: Callable[[], Result]) -> None:

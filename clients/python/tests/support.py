@@ -74,12 +74,12 @@ def describe(result: Any) -> object:
     return type(result).__name__ if hasattr(result, "oid") else result  # Large objects get new numbers.
 
 
-def python(program: str, **variables: str) -> "subprocess.Popen[str]":
+def python(program: str, **variables: str) -> subprocess.Popen[str]:
     command, pipe = [sys.executable, "-u", "-c", program], subprocess.PIPE
     return subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=os.environ | variables)
 
 
-def command(*arguments: str, url: str = URL) -> "subprocess.CompletedProcess[str]":
+def command(*arguments: str, url: str = URL) -> subprocess.CompletedProcess[str]:
     words = [sys.executable, "-m", "fencegate", *arguments]
     return subprocess.run(words, capture_output=True, text=True, env=os.environ | {"DATABASE_URL": url})
 

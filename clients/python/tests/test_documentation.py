@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -139,12 +139,12 @@ def test_apscheduler_recipe_loses_no_tick_in_a_pause(fence: str) -> None:
 def test_celery_recipe_loses_no_day_while_beat_is_paused(fence: str) -> None:
     app, billed = celery.Celery(broker="memory://", backend="cache+memory://"), []
     app.conf.update(task_always_eager=True, result_expires=None)
-    app.now = Mock(return_value=datetime(2026, 12, 7, 2, tzinfo=timezone.utc))
+    app.now = Mock(return_value=datetime(2026, 12, 7, 2, tzinfo=UTC))
     recipe = SCHEDULERS["Celery beat"].replace('"nightly"', f'"{fence}"')
     run(recipe, app=app, bill=billed.append, locks=fencegate.Client(test_django.connection))
     beat = celery.beat.Scheduler(app)
     for today in (7, 11):
-        app.now.return_value = datetime(2026, 12, today, 3, 1, tzinfo=timezone.utc)
+        app.now.return_value = datetime(2026, 12, today, 3, 1, tzinfo=UTC)
         beat.tick()
     assert [day.day for day in billed] == [*range(1, 12)]
 

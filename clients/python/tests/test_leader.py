@@ -5,7 +5,6 @@ import contextlib
 import queue
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -58,7 +57,7 @@ fencegate.Client(engine).lead({fence!r}, work, ttl=1)
     }
     latest = "select coalesce((select {} from led order by place desc limit 1), 0)"
 
-    def next_leader(after: int = 0) -> tuple["subprocess.Popen[str]", Network]:
+    def next_leader(after: int = 0) -> tuple[subprocess.Popen[str], Network]:
         eventually(lambda: sql(latest.format("pid")) not in (0, after))
         return candidates[sql(latest.format("pid"))]
 
@@ -272,29 +271,27 @@ def test_outage_that_the_work_has_recorded_and_quoted_is_an_outage(fence):
     assert count_terms(Client(engine), fence, fail) == 2
 
 
-if sys.version_info >= (3, 11):
+def test_task_group_hides_neither_a_loss_nor_an_outage(fence, sql):
+    engine, terms = make_engine(), []
 
-    def test_task_group_hides_neither_a_loss_nor_an_outage(fence, sql):
-        engine, terms = make_engine(), []
+    async def task():
+        if len(terms) in (1, 3):
+            sql("select fencegate.force_release(%s)", fence)
+        if len(terms) == 2:
+            disconnect(engine)
+        if len(terms) == 3:  # This term is cancelled.
+            with contextlib.suppress(LeaseLost):
+                pay(engine)
+            await asyncio.Event().wait()
+        pay(engine)
 
-        async def task():
-            if len(terms) in (1, 3):
-                sql("select fencegate.force_release(%s)", fence)
-            if len(terms) == 2:
-                disconnect(engine)
-            if len(terms) == 3:  # This term is cancelled.
-                with contextlib.suppress(LeaseLost):
-                    pay(engine)
-                await asyncio.Event().wait()
-            pay(engine)
+    async def work(lease):
+        terms.append(lease)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(task())
 
-        async def work(lease):
-            terms.append(lease)
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(task())
-
-        asyncio.run(Client(engine).lead(fence, work))
-        assert len(terms) == 4
+    asyncio.run(Client(engine).lead(fence, work))
+    assert len(terms) == 4
 
 
 @pytest.mark.parametrize("driver", DRIVERS)

@@ -202,3 +202,17 @@ def test_decorator_that_changes_the_arguments_names_the_remedy(suffix: str, fenc
         method_decorator(lock, "post")(Pay).as_view()(RequestFactory().post("/"), number=7)
     with pytest.raises(TypeError, match=f"bill: missing a required argument.*{remedy}"):
         lock(functools.wraps(bill)(lambda number: bill("session", number)))(7)
+
+
+def test_annotations_may_name_types_that_only_a_type_checker_imports(fence):
+    locks = Client(URL)
+
+    @locks.lock(fence + "{invoice}")
+    def pay(invoice: Invoice) -> Receipt:  # noqa: F821
+        return invoice
+
+    def report(lease: TypedLease) -> Receipt:  # noqa: F821
+        return lease.name
+
+    assert pay(7) == 7
+    assert locks.once(fence, 600, report).value == fence

@@ -9,7 +9,7 @@ import threading
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -154,7 +154,7 @@ def test_writes_of_one_row(lease: Lease, sql: Sql) -> None:
 def test_values_keep_their_digits(lease: Lease, sql: Sql) -> None:
     invoices, key, amount = lease.table("invoice"), 2**63 - 1, "12345678901234567890123456789012.10"
     details = {"rate": Decimal("1.10"), "text": 'ü "1.10" \\', "list": [10**30, None, True]}
-    due = datetime(2026, 1, 2, tzinfo=timezone.utc)
+    due = datetime(2026, 1, 2, tzinfo=UTC)
     invoices.put(key, {"amount": Decimal(amount), "details": details, "scan": b"\0\xff", "due": due})
     assert sql("select id || ' ' || amount || ' ' || scan::text from invoice") == f"{key} {amount} \\x00ff"
     assert sql("select due from invoice") == due

@@ -73,9 +73,11 @@ fn python(backend: &Backend, terminal: &Terminal, lock: &str, renew_lock: &str) 
         .replace("lock.reacquire", renew_lock)
         .replace("postgres://db/shop", &backend.url);
     fs::write(terminal.file("pay.py"), format!("{PYTHON_START}{program}")).unwrap();
-    // The system's Python, which has the packages of the distribution.
-    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
-    format!("env PYTHONDONTWRITEBYTECODE=1 PYTHONPATH={client} /usr/bin/python3 pay.py")
+    format!(
+        "env PYTHONPATH={} {} -B pay.py",
+        super::PYTHON_CLIENT,
+        super::PYTHON
+    )
 }
 
 fn redis_lock(server: &Redis) -> String {

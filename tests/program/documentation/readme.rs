@@ -81,6 +81,6 @@ async fn python_example_writes_with_its_token() {
     terminal.set("PYTHONPATH", super::PYTHON_CLIENT);
     let program = [PYTHON_APPLICATION, block("python", "fencegate.Client")].concat();
     std::fs::write(terminal.file("bill.py"), program).unwrap();
-    terminal.run("/usr/bin/python3 -B bill.py");
+    terminal.run(&format!("{} -B bill.py", super::PYTHON));
     assert_eq!(session.text("select paid from invoice").await, "t");
 }

@@ -30,6 +30,7 @@ async fn every_message_on_the_page_is_printed() {
     let mut terminal = Terminal::with_gateway_on(&backend.url, &["--table", "invoice:fence=billing"]).await;
     let unused_port = Port::reserve();
     terminal.set("DATABASE_URL", &backend.url);
+    terminal.set("PYTHON", super::PYTHON);
     terminal.set("PYTHONPATH", super::PYTHON_CLIENT);
     terminal.set("NO_SERVER", &format!("127.0.0.1:{}", unused_port.number()));
     let mut printed = terminal.run(&format!("sh '{MISTAKES}'"));

@@ -25,13 +25,13 @@ sql -c "begin; select fencegate.enter('billing', '$stale')"
 run billing -- sh -c "fencegate lease release billing --force --store $DATABASE_URL; exec sleep 600"
 
 # Node.js has the same message, which clients/typescript/test/lock.test.ts checks.
-/usr/bin/python3 -B - <<'END'
+"$PYTHON" -B - <<'END'
 import os, fencegate
 with fencegate.Client(os.environ["DATABASE_URL"]).lock("billing"):
     os.system('fencegate lease release billing --force --store "$DATABASE_URL"')
 END
 
-/usr/bin/python3 -B - <<'END'
+"$PYTHON" -B - <<'END'
 import os, fencegate, sqlalchemy
 engine = sqlalchemy.create_engine("postgresql+psycopg2:" + os.environ["DATABASE_URL"].partition(":")[2])
 fencegate.Client(engine, require_lease=True)

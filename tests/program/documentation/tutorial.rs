@@ -2,7 +2,7 @@
 
 use regex::Regex;
 
-use super::PYTHON_CLIENT;
+use super::{PYTHON, PYTHON_CLIENT};
 use crate::{
     shell::{CTRL_Z, Shell},
     support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT},
@@ -28,7 +28,7 @@ impl Reader {
             std::fs::write(shell.terminal.file(name), text).unwrap();
         }
         shell.enter(&format!(
-            "alias python='/usr/bin/python3 -B'; export PYTHONPATH={PYTHON_CLIENT} DATABASE_URL={database} \
+            "alias python='{PYTHON} -B'; export PYTHONPATH={PYTHON_CLIENT} DATABASE_URL={database} \
                 PAGER=cat PYTHON_COLORS=0; PS1=ready'>'"
         ));
         Self {

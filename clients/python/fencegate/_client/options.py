@@ -1,7 +1,5 @@
 """Checks the options of a lock."""
 
-from __future__ import annotations
-
 import datetime
 import math
 import numbers

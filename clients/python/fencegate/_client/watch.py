@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import asyncio
 
 from .._lease.lease import Lease
@@ -11,8 +9,7 @@ class Watch:
     def __init__(self, lease: Lease, ttl: float) -> None:
         self._interval = min(0.25, ttl / 10)
         self._lease, self._task, self._has_cancelled = lease, asyncio.current_task(), False
-        # Until Python 3.13, a TaskGroup whose task has failed leaves a cancellation counted.
-        self._earlier_cancellations: int = getattr(self._task, "cancelling", lambda: 0)()
+        self._earlier_cancellations = self._task.cancelling() if self._task else 0
         self._look_later()
 
     def _look_later(self) -> None:
@@ -28,7 +25,6 @@ class Watch:
     def end(self) -> bool:
         """Returns whether the task was cancelled for this reason, and for no other."""
         self._timer.cancel()
-        if not self._has_cancelled:
+        if not self._task or not self._has_cancelled:
             return False
-        uncancel = getattr(self._task, "uncancel", None)  # Since Python 3.11
-        return uncancel is None or uncancel() <= self._earlier_cancellations
+        return self._task.uncancel() <= self._earlier_cancellations

@@ -1,7 +1,5 @@
 """The API key or JWT for a gateway. It is read for each request, because it may expire."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

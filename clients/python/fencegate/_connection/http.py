@@ -1,7 +1,5 @@
 """Requests to one of several gateways, with the standard library alone. No token follows a redirect."""
 
-from __future__ import annotations
-
 import functools
 import http.client
 import json

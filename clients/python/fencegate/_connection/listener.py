@@ -1,7 +1,5 @@
 """Notifications of releases. They only end a waiter's pause early: it polls in any case."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import time

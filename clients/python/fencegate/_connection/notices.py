@@ -1,7 +1,5 @@
 """The notices and warnings that the server sends during a script. Each driver reports them differently."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple

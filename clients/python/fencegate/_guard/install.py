@@ -1,7 +1,5 @@
 """Puts a connection of any driver under the guard, or only observes its writes."""
 
-from __future__ import annotations
-
 import functools
 import gc
 import importlib

@@ -1,13 +1,10 @@
 """Wraps the methods of a driver, and runs the guard's coroutines for the drivers that block."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-Result = TypeVar("Result")
 Method = Callable[..., Any]
 
 
@@ -47,7 +44,7 @@ def within_async(manager: Callable[..., AbstractContextManager[None]]) -> Callab
     return wrap
 
 
-def complete(awaitable: Awaitable[Result]) -> Result:
+def complete[Result](awaitable: Awaitable[Result]) -> Result:
     """Runs a coroutine that never suspends, without an event loop."""
     try:
         cast(Coroutine[None, None, Result], awaitable).send(None)

@@ -3,8 +3,6 @@
 The statement keeps its own text and cursor. After a refusal the server skips it, and nothing has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar

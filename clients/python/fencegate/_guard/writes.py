@@ -4,8 +4,6 @@ Only DDL, and a result that shows changed rows, count as a write. So a write ins
 That is the lesser harm: a job that is failed by mistake runs twice.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -9,8 +9,6 @@ LeaseLost says that the transaction has changed nothing, and a commit without a 
     the guard cannot tell         an error of both classes
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """`Lease.enter`: calls fencegate's functions in the application's own transaction, of whatever library."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Protocol

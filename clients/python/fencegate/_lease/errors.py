@@ -1,7 +1,5 @@
 """fencegate's errors, and what it reads from those of the drivers."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import math

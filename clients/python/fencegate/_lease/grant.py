@@ -1,7 +1,5 @@
 """The state of a lease, and what it needs from the service that has granted it."""
 
-from __future__ import annotations
-
 import enum
 import math
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The reasons for which the database refuses a token. A new reason is one more entry of `REASONS`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from .errors import sqlstate

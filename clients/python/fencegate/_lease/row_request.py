@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
 from .._threads import PerProcess
@@ -16,7 +16,6 @@ from .values import to_text
 if TYPE_CHECKING:
     from .lease import Lease
 
-Result = TypeVar("Result")
 
 # Further calls wait their turn. The threads of the event loop's executor may all wait for the caller's lock.
 MAX_ASYNC_REQUESTS = 16
@@ -54,7 +53,7 @@ def fence_path(fence: str, *segments: object) -> str:
     return "/v1/fences/" + "/".join(quote(text, safe="") for text in texts)
 
 
-async def without_blocking(send: Send, call: Callable[[Send], Result]) -> Result:
+async def without_blocking[Result](send: Send, call: Callable[[Send], Result]) -> Result:
     """Runs the call in a thread. If the task is cancelled, its request is not retried."""
     abandoned = threading.Event()
     try:

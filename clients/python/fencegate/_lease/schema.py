@@ -1,7 +1,5 @@
 """Which schema the client needs."""
 
-from __future__ import annotations
-
 from .errors import OldSchema
 
 # The oldest `fencegate.revision()` that has all that this client uses. The shipped script may be newer.

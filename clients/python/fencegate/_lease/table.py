@@ -1,13 +1,11 @@
 """The rows of a table that a gateway serves, under the token of one lease."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 from urllib.parse import quote, unquote, urlencode
 
 from .errors import GatewayError
@@ -18,8 +16,6 @@ Row = dict[str, Any]
 Columns = Mapping[str, object]
 # "eq.false", or several conditions for one column.
 Filter = str | Sequence[str]
-Result = TypeVar("Result")
-Arguments = ParamSpec("Arguments")
 
 
 @dataclass(frozen=True)
@@ -174,7 +170,7 @@ class Table:
         return WrittenRows(response.value["inserted"], response.value["updated"])
 
 
-def _awaitable(
+def _awaitable[**Arguments, Result](
     method: Callable[Concatenate[Table, Arguments], Result],
 ) -> Callable[Concatenate[AsyncTable, Arguments], Coroutine[Any, Any, Result]]:
     @functools.wraps(method)

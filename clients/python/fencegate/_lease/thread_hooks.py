@@ -4,8 +4,6 @@ Python passes no context variables to either, so this file wraps `Thread.start`,
 `ThreadPoolExecutor.submit` and the methods of multiprocessing's `ThreadPool`. loans.py says when a loan ends.
 """
 
-from __future__ import annotations
-
 import functools
 import threading
 from collections.abc import Callable

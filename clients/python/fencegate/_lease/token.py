@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import re
 
 _TOKEN = re.compile(r"[1-9][0-9]{0,18}-[0-9a-f]{32}")

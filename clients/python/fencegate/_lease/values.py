@@ -1,7 +1,5 @@
 """The values of rows as JSON. The module `json` alone would round a `numeric` to a float."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import uuid

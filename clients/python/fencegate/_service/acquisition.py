@@ -1,7 +1,5 @@
 """Waiting for a lock."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

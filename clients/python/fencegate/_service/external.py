@@ -1,7 +1,5 @@
 """The token for an external lock: one that the application holds in another service, such as Redis."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math
@@ -55,7 +53,7 @@ class ExternalLock:
             self._loop_thread = threading.current_thread()
             try:
                 result = await asyncio.wait_for(result, RENEWAL_TIMEOUT)
-            except asyncio.TimeoutError as error:
+            except TimeoutError as error:
                 raise NoAnswer(
                     f'`renew` of the lock "{self._name}" has timed out: check its lock service'
                 ) from error

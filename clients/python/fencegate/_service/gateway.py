@@ -1,7 +1,5 @@
 """Leases that a gateway grants, such as those of etcd. docs/writing-a-client.md has the rules."""
 
-from __future__ import annotations
-
 import functools
 import os
 import re
@@ -11,7 +9,6 @@ import urllib.parse
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from ssl import SSLContext
-from typing import TypeVar
 
 from .._connection.connection import REQUEST_TIMEOUT
 from .._connection.credential import Credential
@@ -30,8 +27,6 @@ from .postgres import describe_holder
 from .renewer import MAX_CONCURRENT_RENEWALS, renewal_timeout
 from .rows import LEASE_IS_OVER, NEEDS_RENEWAL, RowExchange
 from .service import LONGEST_SILENCE, LockService, OwnGrant
-
-Result = TypeVar("Result")
 
 # Of one request. Many proxies give up after a minute.
 MAX_WAIT = 50.0
@@ -113,7 +108,7 @@ class Gateway(LockService):
             return self.database.is_current(fence, token)
         return self._retry(lambda: self._request_check(fence, token))
 
-    def _retry(self, request: Callable[[], Result]) -> Result:
+    def _retry[Result](self, request: Callable[[], Result]) -> Result:
         for _ in range(self._tries - 1):
             with suppress(NoAnswer):
                 return request()

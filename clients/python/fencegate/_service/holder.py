@@ -1,10 +1,8 @@
 """The holder of a lock, as the database or a gateway shows it to other clients."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from .database import Database
@@ -39,7 +37,7 @@ def query_holder(database: Database, fence: str) -> Holder | None:
     if not row:
         return None
     label, number, service, granted_at, expires_in = row
-    granted_at = datetime.fromtimestamp(granted_at, timezone.utc)
+    granted_at = datetime.fromtimestamp(granted_at, UTC)
     return Holder(label, number, service, granted_at, expires_in and max(expires_in, 0))
 
 
@@ -54,12 +52,6 @@ def holder_in_status(status: Mapping[str, Any]) -> Holder | None:
         status["label"],
         granted_at and int(status["number"]),
         status["lock_service"],
-        granted_at and _parse_time(granted_at),
+        granted_at and datetime.fromisoformat(granted_at),
         status["expires_in_ms"] and status["expires_in_ms"] / 1000,
     )
-
-
-def _parse_time(text: str) -> datetime:
-    """Reads a time in UTC. Python 3.10 needs six digits of the fraction, and knows no "Z"."""
-    seconds, _, fraction = text.removesuffix("Z").partition(".")
-    return datetime.fromisoformat(f"{seconds}.{fraction[:6]:0<6}+00:00")

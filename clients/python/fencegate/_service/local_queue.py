@@ -1,7 +1,5 @@
 """The waiters of one process. For each lock, or set of locks, only the first of them polls the service."""
 
-from __future__ import annotations
-
 import threading
 import weakref
 

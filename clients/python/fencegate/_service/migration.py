@@ -1,7 +1,5 @@
 """Installs or upgrades the schema fencegate, with the script in this package."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

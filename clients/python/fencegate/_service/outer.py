@@ -1,7 +1,5 @@
 """The leases of the `fencegate run` processes around this one. A job would wait for them forever."""
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections.abc import Callable, Mapping, Sequence

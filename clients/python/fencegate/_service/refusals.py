@@ -1,7 +1,5 @@
 """Reports refused writes to the database, where `fencegate status` and the dashboard find them."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

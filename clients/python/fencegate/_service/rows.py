@@ -6,8 +6,6 @@ happened once. A stale token means that it has not, and never will. Any other er
 attempt.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 from collections.abc import Mapping
@@ -59,7 +57,7 @@ class RowExchange:
                 raise lease._loss()
         try:
             return self._retry()
-        except (LeaseLost, AlreadyCompleted):
+        except LeaseLost, AlreadyCompleted:
             raise
         except Error as error:
             if self._doubts:

@@ -4,8 +4,6 @@ Postgres judges a transaction that is still open. One that it has rolled back co
 seen it write. Doubt is no failure, because a job that fails after its commit runs twice.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The end of a job whose work has returned. fencegate.end_run decides whether it has succeeded."""
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 `migrate` installs fencegate's schema, and `loaddata` and `flush` work on protected tables.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from django.db import DEFAULT_DB_ALIAS, connections
