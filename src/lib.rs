@@ -100,7 +100,9 @@ mod text;
 #[cfg(any(
     feature = "etcd",
     feature = "redis",
-    all(feature = "zookeeper-tls", feature = "postgres-base")
+    feature = "zookeeper-tls",
+    feature = "client",
+    feature = "gateway"
 ))]
 mod tls_provider;
 mod token;
@@ -157,6 +159,7 @@ pub mod internal {
         retry
         #[cfg(feature = "store")] store
         text
+        #[cfg(any(feature = "client", feature = "gateway"))] tls_provider
         token
         url_scheme
     }

@@ -132,8 +132,7 @@ impl ClientBuilder {
     #[cfg(feature = "client")]
     fn configure_tls(&self, mut http: reqwest::ClientBuilder) -> Result<reqwest::ClientBuilder, ClientError> {
         use reqwest::{Certificate, Identity};
-        // This fails if the application has already installed a TLS provider. That provider is then used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        crate::tls_provider::install_ring();
         let mut roots = Vec::new();
         for pem in &self.root_certificates {
             match Certificate::from_pem_bundle(pem) {

@@ -23,10 +23,10 @@ impl OuterLeases {
     /// Leaves out invalid parts: the fence is then acquired as usual.
     fn parse(text: &str) -> Self {
         let parts: Vec<_> = text.split('/').collect();
-        let leases = parts.chunks_exact(2);
+        let leases = parts.as_chunks().0.iter();
         Self(
             leases
-                .filter_map(|lease| Some((lease[0].parse().ok()?, lease[1].parse().ok()?)))
+                .filter_map(|[fence, token]| Some((fence.parse().ok()?, token.parse().ok()?)))
                 .collect(),
         )
     }

@@ -155,7 +155,8 @@ fn parse_secret(bytes: &[u8]) -> Result<Vec<DecodingKey>, String> {
     }
     let mut secrets = vec![secret, bytes];
     secrets.dedup();
-    Ok(secrets.into_iter().map(DecodingKey::from_secret).collect())
+    let keys = secrets.into_iter().map(DecodingKey::from_secret);
+    keys.collect::<Result<_, _>>().map_err(|error| error.to_string())
 }
 
 /// Which JWTs are accepted.

@@ -5,6 +5,7 @@ use std::{fmt, io, sync::Arc, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use rustls::{
     ClientConfig, RootCertStore,
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 use tokio::net::TcpStream;
@@ -31,7 +32,7 @@ impl ZookeeperTls {
     /// Reads the files.
     pub(super) fn load(files: &CertificateFiles) -> Result<Self, String> {
         // Two libraries are compiled in, and the client library uses the default one.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        crate::tls_provider::install_ring();
         let Some(ca) = &files.ca else {
             return Err("add ?ca=FILE with the authority that signed the servers' certificates".into());
         };
@@ -109,7 +110,11 @@ fn status_connector(certificates: &Certificates) -> io::Result<TlsConnector> {
     let pem = certificates.read();
     let (mut roots, ca) = (RootCertStore::empty(), pem.ca.unwrap_or_default());
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
-    let config = ClientConfig::builder().with_root_certificates(roots);
+    let provider = CryptoProvider::get_default().expect("`ZookeeperTls::load` has installed one");
+    let config = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .with_root_certificates(roots);
     let config = match pem.identity {
         None => config.with_no_client_auth(),
         Some((cert, key)) => {

@@ -54,7 +54,7 @@ async fn works(client: &HttpClient, fence: &str) -> bool {
 async fn until_others_work(fault: &str, clients: &[&HttpClient]) {
     let begin = Instant::now();
     let mut working_since = None;
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let sent = begin.elapsed();
         let fences = clients.iter().enumerate().map(|(gateway, client)| async move {
             let fence = format!("other-{gateway}-{number}");
@@ -116,7 +116,7 @@ async fn one_gateway_is_frozen_inside_transactions_and_first_grants() {
     let load = (0..8).map(|worker| {
         let client = client.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 let fence = format!("frozen-{worker}-{number}");
                 let token = client.acquire(&fence).await;
                 // A single one would be a statement in a batch, and never stop inside its transaction.

@@ -71,7 +71,7 @@ async fn file_is_not_loaded_while_it_grows() {
     let client = sqlite_gateway(|config| *config = old.config(None)).await.client();
     fs::copy(new.path(), old.path()).unwrap();
     let grow = async {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             old.append(&format!("[clients.c{number}]\nrights = {{}}\n"));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

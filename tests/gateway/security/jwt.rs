@@ -37,7 +37,7 @@ pub fn sign(claims: &Value) -> String {
     encode(
         &Header::default(),
         claims,
-        &EncodingKey::from_secret(JWT_SECRET.as_bytes()),
+        &EncodingKey::from_secret(JWT_SECRET.as_bytes()).unwrap(),
     )
     .unwrap()
 }
@@ -186,7 +186,12 @@ async fn jwt_cannot_choose_its_algorithm() {
             public.trim_end().as_bytes(),
             pair.public_key_raw(),
         ] {
-            let hs256 = encode(&Header::default(), &valid, &EncodingKey::from_secret(secret)).unwrap();
+            let hs256 = encode(
+                &Header::default(),
+                &valid,
+                &EncodingKey::from_secret(secret).unwrap(),
+            )
+            .unwrap();
             forged.push(format!("{header}.{}", hs256.split_once('.').unwrap().1));
             forged.push(hs256);
         }
@@ -214,7 +219,7 @@ async fn keys_can_be_rotated() {
     let signed = encode(
         &Header::default(),
         &valid,
-        &EncodingKey::from_secret(old.as_bytes()),
+        &EncodingKey::from_secret(old.as_bytes()).unwrap(),
     )
     .unwrap();
     list(&client, &signed).await.expect(200);
@@ -284,11 +289,11 @@ async fn second_certificate_is_skipped_with_a_warning_unless_it_is_the_authority
 async fn random_secret_may_end_in_a_byte_that_is_white_space() {
     let folder = support::folder("jwt");
     let file = folder.path().join("secret");
-    let secret: Vec<u8> = (160..192).chain([b' ']).collect();
+    let secret: Vec<u8> = (160..192).chain(*b" ").collect();
     std::fs::write(&file, &secret).unwrap();
     let client = gateway(Jwt::new(JwtAlgorithm::Hs256, vec![file])).await;
     for secret in [&secret[..], &secret[..32]] {
-        let key = EncodingKey::from_secret(secret);
+        let key = EncodingKey::from_secret(secret).unwrap();
         let jwt = encode(&Header::default(), &claims(json!({})), &key).unwrap();
         list(&client, &jwt).await.expect(200);
     }

@@ -10,7 +10,6 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose::ServerAuth, KeyPair};
 use rustix::process::Signal;
 use rustls::{
     AlertDescription, ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned,
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use serde_json::json;
@@ -63,7 +62,7 @@ fn client_config(authority: &Authority, identity: Option<&(String, String)>) -> 
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(parse(&authority.pem())).unwrap();
-    let config = ClientConfig::builder_with_provider(default_provider().into());
+    let config = ClientConfig::builder_with_provider(fencegate::internal::tls_provider::ring().into());
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()

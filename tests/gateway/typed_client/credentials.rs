@@ -98,7 +98,7 @@ async fn command_rereads_its_token_file() {
     let http = gateway(accept_hs256(folder)).await;
     let secret = "another secret of at least 32 bytes";
     let claims = json!({"sub": "worker", "exp": in_an_hour(), "fencegate": {"*": ["lease"]}});
-    let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes());
+    let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes()).unwrap();
     let next = jsonwebtoken::encode(&Default::default(), &claims, &key).unwrap();
     std::fs::write(folder.join("token"), jwt(in_an_hour())).unwrap();
     let gateway = format!("--gateway http://127.0.0.1:{}", http.port());
