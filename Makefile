@@ -90,7 +90,7 @@ test-long: ## Run the checks that continuous integration leaves to the night, wi
 
 check: ## Run continuous integration, test-long with all versions and combinations, and the slowest tests
 	@.ci/run
-	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" EXAMPLES=50 \
+	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" EXAMPLES=50 \
 		RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
 		TEST_FEATURES=--all-features .ci/run .ci/long-plan .ci/slowest-plan

@@ -18,6 +18,7 @@ jobs:
         with:
           # The released clients come from the history.
           fetch-depth: 0
+      - uses: ./.github/actions/languages
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
       - run: make test-long
@@ -36,5 +37,5 @@ jobs:
       - uses: actions/checkout@v5
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$PWD"
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: ./.github/actions/languages
       - run: make demo test test-others

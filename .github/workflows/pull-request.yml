@@ -21,6 +21,7 @@ jobs:
         with:
           # The released clients come from the history.
           fetch-depth: 0
+      - uses: ./.github/actions/languages
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
         with:
@@ -54,6 +55,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
+      - uses: ./.github/actions/languages
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
       - run: tools/with-version postgresql=${{ matrix.postgres }} make test
@@ -63,6 +65,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
+      - uses: ./.github/actions/languages
       - uses: Swatinem/rust-cache@v2
         with:
           workspaces: . -> target/platforms
@@ -104,5 +107,6 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
+      - uses: ./.github/actions/languages
       - uses: mamba-org/setup-micromamba@v2
       - run: make deny

@@ -37,10 +37,7 @@ jobs:
       - uses: actions/checkout@v5
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$PWD"
-      - uses: actions/setup-node@v6
-        with:
-          node-version: 24
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: ./.github/actions/languages
       - name: Install the servers that tests/run/dist starts
         if: runner.os == 'macOS'
         run: |
@@ -92,7 +89,7 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           # Trusted publishing needs npm 11.5.1 or newer.
-          node-version: 24
+          node-version: 26
           registry-url: https://registry.npmjs.org
       - name: Publish the programs, and then the client that depends on them
         run: |
@@ -108,7 +105,7 @@ jobs:
       - uses: actions/setup-java@v5
         with:
           distribution: temurin
-          java-version: 17
+          java-version: 25
           server-id: central
           server-username: MAVEN_USERNAME
           server-password: MAVEN_PASSWORD

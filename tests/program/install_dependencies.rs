@@ -55,6 +55,31 @@ fn other_packages_have_the_names_of_debian() {
 }
 
 #[test]
+fn language_that_is_too_old_is_named_with_its_version() {
+    for (version, is_too_old) in [
+        ("1.9.7", true),
+        ("1.26.8", true),
+        ("1.27.0", false),
+        ("1.100", false),
+    ] {
+        let terminal = machine_with("bin/cc");
+        terminal.run(&format!(
+            "for tool in grep head sort; do ln -s \"$(command -v $tool)\" bin; done
+             printf '#!/bin/sh\\necho go version go{version} linux/amd64\\n' > bin/go; chmod +x bin/go"
+        ));
+        if is_too_old {
+            let error = terminal.fail(1, &format!("{INSTALL} platforms"));
+            assert!(
+                error.contains(&format!("Go 1.27 or newer, and found {version}")),
+                "{error}"
+            );
+        } else {
+            terminal.run(&format!("{INSTALL} platforms"));
+        }
+    }
+}
+
+#[test]
 fn postgres_of_homebrew_is_found() {
     for prefix in ["opt/homebrew", "usr/local"] {
         let terminal = machine_with(&format!("bin/brew bin/cc {prefix}/opt/postgresql@17/bin/initdb"));
