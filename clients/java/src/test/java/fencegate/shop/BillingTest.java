@@ -40,7 +40,7 @@ class BillingTest {
     admin.execute(
         """
         select fencegate.reset_for_tests(); select fencegate.lift_protection('invoice');
-        truncate invoice; insert into invoice values (7, false)\
+        truncate invoice; insert into invoice values (7, false)
         """);
   }
 
