@@ -1,6 +1,6 @@
 //! The program's Tokio runtime.
 
-use std::{fmt::Display, panic, process};
+use std::process;
 
 use tokio::runtime::{Builder, Runtime};
 
@@ -19,15 +19,10 @@ pub fn start(verb: &Verb) -> Runtime {
         builder.worker_threads(command_threads());
         "check `ulimit -u`"
     };
-    // Tokio panics if it cannot start a thread, and then waits forever for those that it has started.
-    let usual_hook = panic::take_hook();
-    panic::set_hook(Box::new(move |panic| {
-        let cause = panic.payload_as_str().unwrap_or_default();
-        exit(format_args!("{cause}: {remedy}"));
-    }));
-    let runtime = builder.build();
-    panic::set_hook(usual_hook);
-    runtime.unwrap_or_else(|error| exit(error))
+    builder.build().unwrap_or_else(|error| {
+        output::note(&format!("cannot start: {error}: {remedy}"));
+        process::exit(ExitStatus::Failed as i32)
+    })
 }
 
 /// Tokio's own variable can lower the number of threads, but not raise it.
@@ -35,9 +30,4 @@ fn command_threads() -> usize {
     let chosen = std::env::var("TOKIO_WORKER_THREADS").ok();
     let chosen = chosen.and_then(|threads| threads.parse().ok());
     chosen.unwrap_or(COMMAND_THREADS).clamp(1, COMMAND_THREADS)
-}
-
-fn exit(cause: impl Display) -> ! {
-    output::note(&format!("cannot start: {cause}"));
-    process::exit(ExitStatus::Failed as i32)
 }
