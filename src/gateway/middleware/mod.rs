@@ -4,6 +4,7 @@ pub(super) mod access_log;
 mod authentication;
 mod connection_close;
 mod decline;
+mod head_limit;
 pub(super) mod origin_check;
 mod path_check;
 mod trace_context;
@@ -72,6 +73,9 @@ async fn answer(
     next: Next,
     client: &mut Option<Principal>,
 ) -> Response {
+    if let Some(response) = head_limit::reject(&request, gateway.config.max_head) {
+        return response;
+    }
     match authenticate(gateway, &mut request) {
         Ok(principal) => *client = Some(principal),
         Err(error) => return error.into_response(),

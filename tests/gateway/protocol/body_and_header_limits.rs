@@ -97,6 +97,7 @@ async fn slow_headers_and_bodies_time_out() {
 async fn too_many_headers_are_refused() {
     let client = sqlite_client().await;
     for headers in [
+        format!("X-Long: {}\r\n", "x".repeat(66_000)),
         format!("X-Long: {}\r\n", "x".repeat(100_000)),
         "X-Header: x\r\n".repeat(10_000),
     ] {
