@@ -86,7 +86,10 @@ async fn enable_authentication(client: &mut Client) {
 async fn login_survives_every_change_of_authentication() {
     let folder = folder("jwt");
     write_certificates(folder.path());
-    let (key, files) = (KeyPair::generate().unwrap(), folder.path().display());
+    let (key, files) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        folder.path().display(),
+    );
     std::fs::write(folder.path().join("jwt.pub"), key.public_key_pem()).unwrap();
     std::fs::write(folder.path().join("jwt.key"), key.serialize_pem()).unwrap();
     let jwt =
