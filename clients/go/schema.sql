@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 101;
+    revision constant int := 102;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -334,6 +334,7 @@ as $$
         ('prune_rejections', 'keep'),
         ('prune_runs', 'fence'),
         ('prune_sessions', ''),
+        ('reached_source', 'source,relation'),
         ('read_fence', 'fence'),
         ('recent_runs', 'job_name,is_scheduled'),
         ('recent_times', 'fence'),
@@ -1369,7 +1370,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 101$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 102$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -7113,6 +7114,73 @@ end;
 $$;
 $file$;
 
+-- sql/rows/reached_source.sql
+execute $file$
+-- Returns the bodies of the user's functions that may run for a request, as one text. The request calls a
+-- function with the body `source`, or writes the table `relation`. The gateway searches the result for
+-- statements that change a session.
+--
+-- Postgres does not record what a body calls or writes, so this matches names, in any schema. A body too
+-- many costs only a reset of the session.
+create or replace function fencegate.reached_source(source text, relation oid) returns text
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
+as $$
+declare
+    identifier constant text := '(?:"([^"]+)"|((?:\w|[^[:ascii:]])+))';
+    write_target constant text := '\m(?:into|update|delete\s+from|truncate(?:\s+table)?)\s+(?:only\s+)?'
+                                  || '(?:' || identifier || '\s*\.\s*)?' || identifier;
+    -- Each round examines the bodies and tables that the previous one has found.
+    new_source text collate "C" := source;
+    new_tables oid[] := array_remove(array[relation], null);
+    new_functions oid[];
+    seen_tables oid[] := '{}';
+    seen_functions oid[] := '{}';
+    all_source text;
+begin
+    while new_source is not null or new_tables <> '{}' loop
+        all_source := concat_ws(' ', all_source, new_source);
+        seen_tables := seen_tables || new_tables;
+        new_functions := array(
+            select p.oid from pg_proc p where p.proname = any (array(
+                select unnest(array[called[1], lower(called[2])])::name
+                  from regexp_matches(new_source, identifier || '\s*\(', 'g') called))
+            union
+            select t.tgfoid from pg_trigger t where t.tgrelid = any (new_tables)
+            except
+            select unnest(seen_functions));
+        seen_functions := seen_functions || new_functions;
+        -- A write also reaches a table's children, the tables in its rules, and those that cascade from it.
+        new_tables := array(
+            select c.oid from pg_class c where c.relname = any (array(
+                select unnest(array[target[3], lower(target[4])])::name
+                  from regexp_matches(new_source, write_target, 'gi') target))
+            union
+            select i.inhrelid from pg_inherits i where i.inhparent = any (new_tables)
+            union
+            select d.refobjid from pg_depend d
+             where d.classid = 'pg_rewrite'::regclass and d.refclassid = 'pg_class'::regclass
+               and d.objid = any (array(select r.oid from pg_rewrite r where r.ev_class = any (new_tables)))
+            union
+            select t.tgconstrrelid from pg_trigger t
+             where t.tgrelid = any (new_tables) and t.tgisinternal
+               and t.tgfoid::regproc::text ~ '^"RI_FKey_(cascade|setnull|setdefault)_'
+            except
+            select unnest(seen_tables));
+        -- Printing a parsed body locks its tables, so only those are printed that call `set_config`, whose
+        -- OID is 2078.
+        select string_agg(case when p.prosqlbody::text ~ ':funcid 2078 ' then pg_get_function_sqlbody(p.oid)
+                               else p.prosrc end, ' ')
+          into new_source
+          from pg_proc p
+         where p.oid = any (new_functions)
+           and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace);
+    end loop;
+    return all_source;
+end;
+$$;
+$file$;
+
 -- sql/rows/reject_request.sql
 execute $file$
 -- Raises an error that rolls a statement of the gateway back. The gateway knows the reason by its SQLSTATE,
@@ -9174,6 +9242,7 @@ grant execute on function
     fencegate.claim_idempotency_key(bytea),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
+    fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),

@@ -3,6 +3,7 @@ grant execute on function
     fencegate.claim_idempotency_key(bytea),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
+    fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),

@@ -286,6 +286,61 @@ async fn trigger_leaves_nothing_for_the_next_tenant() {
     }
 }
 
+#[tokio::test]
+async fn trigger_of_another_table_leaves_nothing_for_the_next_tenant() {
+    // How a delete of a row in `served` reaches the table `other`.
+    const PATHS: [&str; 4] = [
+        "create table middle (id text primary key references served on delete cascade);
+         alter table other add foreign key (id) references middle on delete set null;
+         insert into middle select id from served",
+        "create function audit() returns trigger language plpgsql as $$ begin
+             DELETE FROM ONLY public.Other WHERE id = old.id;
+             return old;
+         end $$;
+         create trigger audit before delete on served for each row execute function audit()",
+        "create view \"Other View\" as table other;
+         create function forget(key text) returns void language sql
+             as $$ update \"Other View\" set id = null where id = key $$;
+         create function audit() returns trigger language plpgsql as $$ begin
+             perform forget(old.id);
+             return old;
+         end $$;
+         create trigger audit before delete on served for each row execute function audit()",
+        "create table parent (id text references served on delete cascade) partition by list (id);
+         alter table parent attach partition other default",
+    ];
+    for path in PATHS {
+        let backend = Backend::postgres().await;
+        let mut sql = backend.session().await;
+        let create = format!(
+            "create table served (id text primary key, tenant text);
+             create table other (id text);
+             create table seen (secret text);
+             create function litter() returns trigger language plpgsql as $$ begin
+                 insert into seen values (coalesce(current_setting('app.secret', true), ''));
+                 set app.secret = 'of another tenant';
+                 return null;
+             end $$;
+             create trigger litter after update or delete on other for each row execute function litter();
+             insert into served select id, id from unnest('{{a, b, c, d}}'::text[]) id;
+             {path};
+             insert into other select id from served"
+        );
+        sql.must(&create).await;
+        let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+        for (url, tenants) in [(&backend.url, ["a", "b"]), (&pooler.url(), ["c", "d"])] {
+            let client = serve(url, &["served:fence-column=tenant"], Config::default()).await;
+            for tenant in tenants {
+                let token = client.acquire_for(tenant, "1h").await;
+                let row = format!("/v1/fences/{tenant}/tables/served/{tenant}");
+                client.request("DELETE", &row).token(&token).await.expect(204);
+            }
+        }
+        let seen = "select count(*) || string_agg(secret, '') from seen";
+        assert_eq!(sql.text(seen).await, "4", "{path}");
+    }
+}
+
 /// A commit waits for a standby only at the level `on` or above, and this standby does not exist.
 #[tokio::test]
 async fn commit_is_durable_after_the_reset() {

@@ -19,8 +19,8 @@ with recursive spelling (parts, place) as (
            unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]), p.proargnames, p.proargmodes)
                with ordinality a (type, name, mode, place)
      where coalesce(a.mode, 'i') in ('i', 'b', 'v')
-), root_source (source) as (
-    select prosrc || ' "' || proname || '"(' from candidate
+), reached (source) as (
+    select fencegate.reached_source(prosrc || ' "' || proname || '"(', null) from candidate
 ), root_type (oid) as (
     select type from argument
 ), description as (

@@ -1,21 +1,7 @@
--- Continues table.sql or function.sql. Finds what the function bodies of `root_source` may change in their
+-- Continues table.sql or function.sql. Finds what the function bodies of `reached` may change in their
 -- session. Postgres does not record that, so this searches their text.
-, reached (source) as (
-    -- These bodies, and those of the user's functions that they may call. Printing a parsed body
-    -- locks its tables, so only those are printed that call `set_config`, whose OID is 2078.
-    select source collate "C" from root_source
-     union
-    select unnest(array(
-               select case when p.prosqlbody::text ~ ':funcid 2078 ' then pg_get_function_sqlbody(p.oid)
-                           else p.prosrc end
-                 from pg_proc p
-                where p.proname = any (array(
-                          select unnest(array[called[1], lower(called[2])])::name
-                            from regexp_matches(source, '(?:"([^"]+)"|((?:\w|[^[:ascii:]])+))\s*\(', 'g') called))
-                  and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace)))
-      from reached
-), all_sources (source) as materialized (
-    select replace(string_agg(source, ' '), '"', '') from reached
+, all_sources (source) as materialized (
+    select replace(string_agg(source, ' '), '"', '') collate "C" from reached
 ), known_setting as (
     select name, context from pg_settings
 ), changeable_setting (name) as (
