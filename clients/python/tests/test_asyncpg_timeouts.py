@@ -51,7 +51,7 @@ def test_connection_survives_a_timeout_while_the_server_stalls(fence: str, sql: 
 
 @pytest.mark.parametrize("last_query", [SLOW_QUERY, "commit"])
 def test_task_that_is_cancelled_just_after_a_timeout_ends(fence: str, last_query: str) -> None:
-    """Before Python 3.12, `wait_for` around the guard's cleanup would swallow the cancellation."""
+    """The guard's cleanup must not swallow the cancellation."""
 
     async def work(connection: Any) -> None:
         await time_out(connection)

@@ -67,11 +67,4 @@ def driver_connection(connection: Any) -> Any:
 
 def is_in_test_case(connection: Any) -> bool:
     """Whether this is a connection of Django, in the transaction that a TestCase begins around a test."""
-    if not hasattr(connection, "settings_dict"):
-        return False
-    from django.db import transaction
-
-    if not getattr(transaction.Atomic, "_ensure_durability", True):  # Until Django 4.0
-        return True
-    blocks: list[Any] = getattr(connection, "atomic_blocks", [])
-    return any(getattr(block, "_from_testcase", False) for block in blocks[:1])
+    return any(block._from_testcase for block in getattr(connection, "atomic_blocks", [])[:1])
