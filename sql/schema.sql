@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 102;
+    revision constant int := 103;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1370,7 +1370,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 102$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 103$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -7139,14 +7139,26 @@ declare
     all_source text;
 begin
     while new_source is not null or new_tables <> '{}' loop
-        all_source := concat_ws(' ', all_source, new_source);
+        -- A trigger may get the name of its setting as an argument. In `tgargs`, each ends with a zero byte.
+        all_source := concat_ws(' ', all_source, new_source, (
+            select string_agg(format('set_config(%L', argument), ' ')
+              from pg_trigger t, string_to_table(encode(t.tgargs, 'escape'), '\000') argument
+             where t.tgrelid = any (new_tables) and t.tgnargs > 0 and t.tgname !~ '^fencegate_'
+               and (select p.prosrc ~* 'set_config' from pg_proc p where p.oid = t.tgfoid)));
         seen_tables := seen_tables || new_tables;
+        -- A table calls functions from its triggers, defaults, constraints, policies and rules.
         new_functions := array(
             select p.oid from pg_proc p where p.proname = any (array(
                 select unnest(array[called[1], lower(called[2])])::name
                   from regexp_matches(new_source, identifier || '\s*\(', 'g') called))
             union
             select t.tgfoid from pg_trigger t where t.tgrelid = any (new_tables)
+            union
+            select used.refobjid
+              from pg_depend part join pg_depend used using (classid, objid)
+             where part.refclassid = 'pg_class'::regclass and part.refobjid = any (new_tables)
+               and part.classid = any ('{pg_attrdef, pg_constraint, pg_policy, pg_rewrite}'::regclass[])
+               and part.deptype <> 'n' and used.refclassid = 'pg_proc'::regclass
             except
             select unnest(seen_functions));
         seen_functions := seen_functions || new_functions;

@@ -341,6 +341,42 @@ async fn trigger_of_another_table_leaves_nothing_for_the_next_tenant() {
     }
 }
 
+#[tokio::test]
+async fn function_of_a_table_leaves_nothing_for_the_next_tenant() {
+    const CALLERS: [&str; 3] = [
+        "alter table served add note text default remember()",
+        "alter table served add check (remember() is not null)",
+        "create function store() returns trigger language plpgsql as $$ begin
+             perform set_config(tg_argv[1], new.tenant, false);
+             return new;
+         end $$;
+         create trigger store before insert on served for each row execute function store(1, 'app.secret')",
+    ];
+    for caller in CALLERS {
+        let backend = Backend::postgres().await;
+        let mut sql = backend.session().await;
+        let create = format!(
+            "create function remember() returns text return set_config('app.secret', 'left over', false);
+             create table served (id text primary key, tenant text,
+                                  secret text default coalesce(current_setting('app.secret', true), ''));
+             {caller}"
+        );
+        sql.must(&create).await;
+        let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+        for (url, tenants) in [(&backend.url, ["a", "b"]), (&pooler.url(), ["c", "d"])] {
+            let client = serve(url, &["served:fence-column=tenant"], Config::default()).await;
+            for tenant in tenants {
+                let token = client.acquire_for(tenant, "1h").await;
+                let request = client.request("POST", &format!("/v1/fences/{tenant}/tables/served"));
+                let row = json!({"id": tenant}).to_string();
+                request.token(&token).body(row).await.expect(201);
+            }
+        }
+        let secrets = "select count(*) || string_agg(secret, '') from served";
+        assert_eq!(sql.text(secrets).await, "4", "{caller}");
+    }
+}
+
 /// A commit waits for a standby only at the level `on` or above, and this standby does not exist.
 #[tokio::test]
 async fn commit_is_durable_after_the_reset() {
