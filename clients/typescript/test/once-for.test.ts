@@ -152,6 +152,14 @@ test('once tells why it skips, and warns after a failed run', async (t) => {
   assert.match(warnings.join('\n'), new RegExp(`^skipped a run: the last run of ${bad} failed.*$`))
 })
 
+test('a job is skipped although the reason cannot be looked up', async (t) => {
+  const name = fence()
+  await locks.onceFor(name, '2026-12-26', () => 7)
+  await other.query('alter function fencegate.skip_reason rename to unavailable')
+  t.after(() => other.query('alter function fencegate.unavailable rename to skip_reason'))
+  assert.deepEqual(await locks.onceFor(name, '2026-12-26', never), { ran: false })
+})
+
 test('a job finds its lease again after an outage has swallowed the response', async (t) => {
   const proxy = await startProxy(t, url)
   const remote = new pg.Pool({ connectionString: proxy.url })

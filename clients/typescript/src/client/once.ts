@@ -12,7 +12,7 @@ const log = debuglog('fencegate')
 
 /**
  * The result of `once` and `onceFor`. If the work ran here, `value` is what it returned. Otherwise `reason`
- * says why the job was skipped, unless a gateway could not look that up.
+ * says why the job was skipped, unless the lookup of that has failed.
  */
 export type Once<T> =
   { ran: true; value: T; reason?: undefined } | { ran: false; value?: undefined; reason?: SkipReason }

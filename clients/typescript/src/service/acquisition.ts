@@ -34,7 +34,7 @@ export class JobSkipped extends Error {
   readonly reason: SkipReason | undefined
   readonly detail: string
 
-  /** A gateway gives no reason if its lookup has failed. */
+  /** There is no reason if its lookup has failed, here or in a gateway. */
   constructor(names: readonly string[], reason?: unknown, detail?: unknown) {
     const known = SKIP_REASONS.find((each) => each === reason)
     // The detail has the label of another client.

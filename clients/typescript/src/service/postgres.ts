@@ -273,8 +273,10 @@ export class PostgresLeases implements LeaseProvider {
 
   async #skipped({ names, job }: LeaseRequest): Promise<JobSkipped> {
     const values = [arrayOf(names), job?.scheduledTime ?? null, String(job?.backfill ?? false)]
-    const { row } = await this.#connections.queryWithRetry({ text: SKIP_REASON, values, lane: 'acquire' })
-    return new JobSkipped(names, ...row)
+    const lookup = this.#connections.queryWithRetry({ text: SKIP_REASON, values, lane: 'acquire' })
+    // The job is skipped even if its reason stays unknown.
+    const reason = (await lookup.catch(ignore))?.row ?? []
+    return new JobSkipped(names, ...reason)
   }
 
   /** Leaves the queue. The lock may be granted all the same. */
