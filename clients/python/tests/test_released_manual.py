@@ -79,7 +79,7 @@ def test_block_for_sqlalchemy(heading: str, sqlalchemy_shop: Names, sql: Sql) ->
 
 
 @pytest.mark.parametrize(
-    "heading", ["python.md: Django", "python.md: Other databases", "semaphore.md: Python"]
+    "heading", ["python.md: Django", "python.md: Other databases", "leader-election.md: Semaphores"]
 )
 def test_block_for_django(heading: str, django_shop: Names, sql: Sql) -> None:
     run(BLOCKS[heading], contextlib=contextlib, **django_shop)

@@ -49,13 +49,12 @@ const EXAMPLES = {
     BLOCK leader-election.md: Node.js (2)`,
   semaphore: `${WITH_SHOP}
     const exportAll = async (slot: string) => slot === 'export.slot-1' && pay()
-    BLOCK semaphore.md: Node.js`,
+    BLOCK leader-election.md: Semaphores`,
   'passing a token to Express': `${WITH_SHOP}
     import { once } from 'node:events'
     import type { AddressInfo } from 'node:net'
     import express, { type Request, type Response } from 'express'
-    const app = express(), audit = async (_: Request, __: Response) => {}
-    BLOCK passing-a-token.md: Node.js (3)
+    const app = express()
     BLOCK passing-a-token.md: Node.js (2)
     const server = app.listen(0, '127.0.0.1')
     await once(server, 'listening')

@@ -21,6 +21,8 @@
 //! | `fencegate.toml`, `variables.txt` | the settings of `serve`, and the other variables |
 //! | `http.txt`, `problems.txt` | the gateway's routes and fields, and its problem types |
 //! | `manual/` | the pages' code blocks, unchanged. `rust_manual.rs` and the clients' suites run them |
+//!
+//! `manual/` leaves out the blocks that call no client, or need a package that its suite lacks.
 
 mod command_lines;
 mod functions;
@@ -35,8 +37,8 @@ mod upgrades;
 
 use crate::support::baseline::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
-    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14,
+    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0,
 };
 
 /// The release whose manual is the baseline.
-const LAST_RELEASE: Baseline = V0_1_14;
+const LAST_RELEASE: Baseline = V0_2_0;

@@ -13,7 +13,7 @@ use crate::{
 
 macro_rules! include_block {
     ($file:literal) => {
-        include!(concat!("../../compatibility/0.1.14/manual/rust/", $file));
+        include!(concat!("../../compatibility/0.2.0/manual/rust/", $file));
     };
 }
 

@@ -84,7 +84,8 @@ async fn file_of_every_release_keeps_its_rows_and_gets_the_tables_of_a_new_file(
         let terminal = terminal_with_copy_of(&file);
         let (mut expected, version) = (rows(&terminal).await, user_version(&terminal).await);
         assert!(expected.contains_key("record"));
-        expected.insert("fencegate_commit_count".into(), version.clone());
+        let commit_count = expected.entry("fencegate_commit_count".into());
+        commit_count.or_insert_with(|| version.clone());
         if file == V0_1_3.path("sqlite.db") {
             let adopted = "select format('%Q %d 1 1 NULL', fence, done_for) from schedule where done_for";
             expected.insert("scheduled_run".into(), query(&terminal, adopted).await);

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use fencegate::internal::database::schema::{SCRIPT, migrate};
 use futures::future::join_all;
 
-use super::{V0_1_2, V0_1_3, V0_1_14};
+use super::{LAST_RELEASE, V0_1_2, V0_1_3, V0_1_14};
 use crate::{
     support::Session,
     terminal::{Terminal, exit_status},
@@ -61,7 +61,7 @@ async fn repeat(url: &str, call: &str, is_done: &Cell<bool>) {
 
 #[tokio::test]
 async fn upgrade_from_the_last_release_succeeds_beside_overlapping_transactions() {
-    let (server, mut session) = V0_1_14.restore().await;
+    let (server, mut session) = LAST_RELEASE.restore().await;
     session.must(WAIT_FOR_UPGRADE).await;
     session
         .must("create table work (fence text); select fencegate.protect('work', fence_column => 'fence')")

@@ -2,7 +2,7 @@
 
 use super::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
-    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14,
+    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0,
 };
 use crate::{
     support::{Postgres, Session},
@@ -60,6 +60,7 @@ fn sqlite_file_is_opened() {
         (V0_1_12, [1799001429792211, 1799001429798200]),
         (V0_1_13, [1799077179806539, 1799077179855806]),
         (V0_1_14, [1799155257724650, 1799155257740598]),
+        (V0_2_0, [1799423188742135, 1799423188745878]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -150,6 +151,28 @@ async fn fourteenth_postgres_database_is_opened() {
 #[tokio::test]
 async fn fifteenth_postgres_database_is_opened() {
     check_database(V0_1_14, "nightly", 1, [1799155256055523, 1799155256066327]).await;
+}
+
+#[tokio::test]
+async fn sixteenth_postgres_database_is_opened() {
+    check_database(V0_2_0, "nightly", 1, [1799423185357167, 1799423185365581]).await;
+}
+
+#[tokio::test]
+async fn schema_of_all_tables_keeps_its_exception_and_gets_new_tables_protected() {
+    let (_server, mut session, terminal) = migrate(V0_2_0).await;
+    session.must("create table shop.new (id int)").await;
+    terminal.run("fencegate run stock -- psql -v ON_ERROR_STOP=1 $DATABASE_URL -c 'delete from shop.item'");
+    let protected = "select string_agg(table_name, ' ' order by table_name) from fencegate.protected_table
+                      where schema_name = 'shop'";
+    assert_eq!(session.text(protected).await, "item new");
+}
+
+#[tokio::test]
+async fn latest_refusal_of_a_table_stays() {
+    let (_server, mut session, _) = migrate(V0_2_0).await;
+    let refusal = "select concat_ws(' ', protected_table, reason) from fencegate.latest_table_refusal()";
+    assert_eq!(session.text(refusal).await, "public.shared stale");
 }
 
 #[tokio::test]

@@ -165,7 +165,7 @@ func TestSemaphore(t *testing.T) {
 		return work(ctx)
 	}
 	expectPayment(t, func() error {
-		// BLOCK semaphore.md: Go
+		// BLOCK leader-election.md: Semaphores
 		return err
 	})
 }

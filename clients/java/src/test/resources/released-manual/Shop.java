@@ -158,7 +158,7 @@ public class Shop {
   }
 
   void semaphore() throws Exception {
-    // BLOCK semaphore.md: Java
+    // BLOCK leader-election.md: Semaphores
   }
 
   void exportAll(String slot) {
