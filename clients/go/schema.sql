@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 103;
+    revision constant int := 104;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -371,6 +371,7 @@ as $$
         ('report_refusal', 'reason,fence,presented,current,relation'),
         ('require_durable_commit', ''),
         ('require_fence_name', 'name'),
+        ('require_grants', ''),
         ('require_lease_privilege', ''),
         ('require_nonce', 'nonce'),
         ('require_once', 'once'),
@@ -435,6 +436,7 @@ as $$
         ('wait_for_renewal', 'fence,hash'),
         ('wait_for_writers', 'fence,token'),
         ('waiter', null),
+        ('waiter_id', 'nonce'),
         ('waiters_ahead', 'queue,nonce,slot'),
         ('wake_key', 'nonce'),
         ('wake_next', 'fence'),
@@ -1345,6 +1347,13 @@ exception when dependent_objects_still_exist then
 end;
 $$;
 $file$)
+,(20270108000160, 'hash waiter nonces',
+  'aa5166c1261682ffcc92e1d32e3ece054cfc8204368bc45e506b54b175d1693eab68662e49f7cdb58e0af47c40df4728', $file$
+-- The table now stores hashes of the nonces, and those who wait during the upgrade keep their places. A
+-- session that has locked its row may be waiting for the upgrade, so that row is skipped, and expires.
+update fencegate.waiter set nonce = left(encode(sha256(convert_to(nonce::text, 'UTF8')), 'hex'), 32)::uuid
+ where ctid = any (array(select w.ctid from fencegate.waiter w for update skip locked));
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1370,14 +1379,14 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 103$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 104$$;
 
 
 -- sql/arrivals/complete_hash.sql
 execute $file$
 -- Returns the hash of the current token that begins with these nine bytes, or null.
 create or replace function fencegate.complete_hash(prefix bytea) returns bytea
-    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
+    language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off
 as $$
 begin
     return (select t.holder from fencegate.current_token t
@@ -1577,6 +1586,7 @@ declare
     deleted bigint := 0;
     token_locks int := 0;
 begin
+    perform fencegate.require_grants();
     if idle is null or idle < '0 s' then
         raise exception 'idle is %', coalesce(idle::text, 'null')
             using errcode = 'invalid_parameter_value',
@@ -1863,6 +1873,31 @@ end;
 $$;
 $file$;
 
+-- sql/fences/require_grants.sql
+execute $file$
+-- Raises an error if the schema has lost its privileges, unless the caller has those of its owner. After
+-- `pg_restore --no-acl`, every role may execute every function, including this one, until the next `migrate`.
+--
+-- The functions for operators call this, because they run with the owner's privileges. An internal function
+-- must not be a `security definer` if it can do harm. It gets those privileges from the function that calls it.
+create or replace function fencegate.require_grants() returns void
+    language plpgsql stable
+as $$
+declare
+    -- As in fencegate.require_lease_privilege.
+    caller regrole := coalesce(to_regrole(quote_ident(current_setting('role'))),
+                               to_regrole(quote_ident(session_user)));
+begin
+    if has_function_privilege('public', 'fencegate.require_grants()', 'execute')
+       and not pg_has_role(caller, current_user, 'usage') then
+        raise exception 'permission denied: the schema fencegate has lost its privileges, for example in '
+                        '`pg_restore --no-acl`. Run `fencegate migrate` as its owner'
+            using errcode = 'insufficient_privilege';
+    end if;
+end;
+$$;
+$file$;
+
 -- sql/handovers/end_own_sessions.sql
 execute $file$
 -- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
@@ -1902,11 +1937,11 @@ execute $file$
 -- For a takeover, pass the fence's row as `seen`. If the holder has renewed its lease since, or the token has
 -- changed, the function returns false, and terminates no further sessions.
 --
--- The function runs as the owner of the schema, who may lack the right to terminate a session. If the
--- caller's login role has that right, it raises lock_not_available at once, with the key of the advisory lock
+-- Its callers run it as the owner of the schema, who may lack the right to terminate a session. If the
+-- session's login role has that right, it raises lock_not_available at once, with the key of the advisory lock
 -- as the error's detail. The caller passes that key to fencegate.end_own_sessions, and retries.
 create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
 as $$
 declare
     key bigint := fencegate.token_lock(holder);
@@ -2609,7 +2644,7 @@ $file$;
 execute $file$
 -- Deletes the oldest rejections beyond `keep`, at most 5,000 at a time. It waits for no lock.
 create or replace function fencegate.prune_rejections(keep bigint default 10000) returns void
-    language sql volatile security definer set search_path = pg_catalog, pg_temp
+    language sql volatile set search_path = pg_catalog, pg_temp
 begin atomic
     delete from fencegate.rejection
      where id = any (array(
@@ -2937,6 +2972,7 @@ begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
     end if;
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_token(fence, token), fencegate.require_scheduled_time(scheduled_for);
     perform from fencegate.current_token t
       where t.holder = fencegate.token_hash(token) and t.name = fence collate "POSIX" for no key update;
@@ -2977,6 +3013,7 @@ create or replace function fencegate.complete(fence text, token text) returns bo
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.enter(fence, token);
     perform fencegate.complete_run(fence, fencegate.token_hash(fencegate.token_for(fence, token)));
     -- The same test as in fencegate.enter. It is no error here, because the job may have nothing to write.
@@ -3067,6 +3104,7 @@ declare
     has_left_write boolean;
     first_reason text;
 begin
+    perform fencegate.require_lease_privilege();
     -- A rollback of this call does not undo the termination of a writer. So it must not undo the finding,
     -- or a retry would see no open transaction, and store a success.
     if left_open = 'write' and not keeps_lease then
@@ -3368,6 +3406,7 @@ create or replace function fencegate.reopen(fence text, scheduled_for timestampt
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
 as $$
 begin
+    perform fencegate.require_grants();
     perform fencegate.require_fence_name(fence), fencegate.require_scheduled_time(scheduled_for);
     perform fencegate.require_durable_commit();
     if fencegate.run_state(fence, scheduled_for) = 'due' then
@@ -3740,7 +3779,7 @@ begin
         select w.nonce, over >= w.first_number and w.expires_at > clock_timestamp()
           into first_waiter, is_in_time from fencegate.waiter w
          where w.fence = acquire_free.fence collate "C" order by w.since, w.nonce limit 1;
-        if first_waiter <> nonce then
+        if first_waiter <> fencegate.waiter_id(nonce) then
             return null;
         elsif is_in_time then
             -- The client has not given up, however many others have had their turn since its last call.
@@ -3760,7 +3799,7 @@ begin
     if not found then
         return null;
     end if;
-    if first_waiter = nonce then
+    if first_waiter is not null then
         perform fencegate.leave_queues(array[fence], nonce);
     end if;
     return free.token;
@@ -4016,6 +4055,7 @@ declare
     seen fencegate.current_token;
     next fencegate.current_token;
 begin
+    perform fencegate.require_grants();
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
     end if;
@@ -4114,6 +4154,7 @@ declare
     next fencegate.current_token;
     is_broken boolean;
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_token(fence, token);
     perform pg_advisory_xact_lock(fencegate.takeover_lock(hash));
     if not end_writers then
@@ -4218,6 +4259,7 @@ declare
     -- An assignment starts no executor, as `perform` would.
     is_done boolean;
 begin
+    is_done := fencegate.require_lease_privilege() is null;
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
        and not fencegate.is_scheduled_run(t) and fencegate.try_lock_token(hash)
@@ -4261,6 +4303,7 @@ begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
     end if;
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_token(fence, token);
     perform fencegate.require_ttl(coalesce(ttl, '30 s'));
     perform from fencegate.current_token t
@@ -4312,6 +4355,7 @@ begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
     end if;
+    perform fencegate.require_lease_privilege();
     if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
         raise exception 'fences and tokens must be lists of the same length, at most 1000'
             using errcode = 'invalid_parameter_value';
@@ -4377,7 +4421,8 @@ execute $file$
 -- Raises an error if the session's role may use the schema only as a member of pg_read_all_data. Postgres
 -- gives such a role `usage` on every schema, which is all that an application needs to acquire a fence.
 --
--- Every function that acquires with the owner's privileges calls this, because any role may call those
+-- A token is no proof, because such a role can compute that of an external lock. So every function that
+-- begins, renews or ends a lease or a run with the owner's privileges calls this: any role may call those
 -- functions directly. In them, `current_user` is the owner, so this checks the role of `set role`, or else
 -- the login.
 create or replace function fencegate.require_lease_privilege() returns void
@@ -4396,8 +4441,9 @@ begin
       where n.nspname = 'fencegate' and a.privilege_type = 'USAGE'
         and case when a.grantee = 0 then true else pg_has_role(caller, a.grantee, 'usage') end;
     if not found then
-        raise exception 'permission denied: the role % has only pg_read_all_data, so it may not acquire a '
-                        'fence. To allow that: grant usage on schema fencegate to %', caller, caller
+        raise exception 'permission denied: the role % has only pg_read_all_data, so it may not acquire, '
+                        'renew or end a lease. To allow that: grant usage on schema fencegate to %',
+            caller, caller
             using errcode = 'insufficient_privilege';
     end if;
 end;
@@ -8724,7 +8770,7 @@ declare
     pause interval;
 begin
     select * into place from fencegate.waiter w
-     where w.fence = queue collate "C" and w.nonce = join_queue.nonce;
+     where w.fence = queue collate "C" and w.nonce = fencegate.waiter_id(join_queue.nonce);
     pace := date_part('epoch', now - coalesce(place.held_since, held_since, now))
             / greatest(place.first_ahead - ahead + 1, 1);
     longest := (0.01 + 0.04 * random()) * (ahead + 1)
@@ -8734,7 +8780,8 @@ begin
     -- Most calls write nothing.
     if place.expires_at is null or place.expires_at < now + pause + interval '0.5 s' then
         insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, first_number, held_since, slots)
-        values (queue, nonce, now + pause + interval '1 s', ahead, number, coalesce(held_since, now), slots)
+        values (queue, fencegate.waiter_id(nonce), now + pause + interval '1 s', ahead, number,
+                coalesce(held_since, now), slots)
             on conflict on constraint waiter_pkey do update set expires_at = excluded.expires_at;
     end if;
     return pause;
@@ -8753,7 +8800,8 @@ begin
      where ctid = any (array(
         select w.ctid from fencegate.waiter w
          where w.fence = any (queues collate "C")
-           and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
+           and (w.nonce = fencegate.waiter_id(leave_queues.nonce)
+                or w.expires_at < clock_timestamp() - interval '1 min')
            for update skip locked));
 end;
 $$;
@@ -8793,7 +8841,7 @@ begin
     update fencegate.waiter w set expires_at = now
      where w.fence in (suspend_waiter.fence collate "C",
                        fencegate.slot_queue(suspend_waiter.fence || '.slot-'))
-       and w.nonce = suspend_waiter.nonce
+       and w.nonce = fencegate.waiter_id(suspend_waiter.nonce)
     returning w.* into place;
     if not found then
         return null;
@@ -8862,6 +8910,15 @@ end;
 $$;
 $file$;
 
+-- sql/waiters/waiter_id.sql
+execute $file$
+-- Returns the hash that the column waiter.nonce stores for a nonce. Members of pg_read_all_data can read that
+-- table, and the token can be made from the nonce itself. The hash begins with the fencegate.wake_key.
+create or replace function fencegate.waiter_id(nonce uuid) returns uuid
+    language sql stable parallel safe
+    return left(encode(sha256(convert_to(nonce::text, 'UTF8')), 'hex'), 32)::uuid;
+$file$;
+
 -- sql/waiters/waiters_ahead.sql
 execute $file$
 -- Returns how many clients came before the one with this nonce, and still wait. With `slot`, only those count
@@ -8873,14 +8930,15 @@ create or replace function fencegate.waiters_ahead(queue text, nonce uuid, slot 
     language plpgsql volatile set enable_bitmapscan = off
 as $$
 declare
+    id uuid := fencegate.waiter_id(nonce);
     joined timestamptz;
     ahead int;
 begin
     select w.since into joined from fencegate.waiter w
-     where w.fence = queue collate "C" and w.nonce = waiters_ahead.nonce;
+     where w.fence = queue collate "C" and w.nonce = id;
     select count(*) into ahead from fencegate.waiter w
      where w.fence = queue collate "C" and w.expires_at > clock_timestamp()
-       and (joined is null or (w.since, w.nonce) < (joined, waiters_ahead.nonce))
+       and (joined is null or (w.since, w.nonce) < (joined, id))
        and (slot is null or w.slots >= slot);
     return ahead;
 end;
@@ -8913,7 +8971,8 @@ begin
     -- A third of the cost of the statement below, for a fence without waiters.
     perform from fencegate.waiter w where w.fence = any (queues collate "C");
     if found then
-        perform pg_notify('fencegate', fencegate.wake_key(first.nonce))
+        -- The payload is the fencegate.wake_key, with which the stored hash begins.
+        perform pg_notify('fencegate', left(replace(first.nonce::text, '-', ''), 16))
            from (select w.nonce from fencegate.waiter w
                   where w.fence = any (queues collate "C") and w.expires_at > clock_timestamp()
                   order by w.since, w.nonce limit 1) first

@@ -1,6 +1,6 @@
 -- Returns the hash of the current token that begins with these nine bytes, or null.
 create or replace function fencegate.complete_hash(prefix bytea) returns bytea
-    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
+    language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off
 as $$
 begin
     return (select t.holder from fencegate.current_token t

@@ -1,6 +1,6 @@
 -- Deletes the oldest rejections beyond `keep`, at most 5,000 at a time. It waits for no lock.
 create or replace function fencegate.prune_rejections(keep bigint default 10000) returns void
-    language sql volatile security definer set search_path = pg_catalog, pg_temp
+    language sql volatile set search_path = pg_catalog, pg_temp
 begin atomic
     delete from fencegate.rejection
      where id = any (array(

@@ -15,6 +15,7 @@ begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
     end if;
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_token(fence, token), fencegate.require_scheduled_time(scheduled_for);
     perform from fencegate.current_token t
       where t.holder = fencegate.token_hash(token) and t.name = fence collate "POSIX" for no key update;

@@ -10,6 +10,7 @@ create or replace function fencegate.complete(fence text, token text) returns bo
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.enter(fence, token);
     perform fencegate.complete_run(fence, fencegate.token_hash(fencegate.token_for(fence, token)));
     -- The same test as in fencegate.enter. It is no error here, because the job may have nothing to write.

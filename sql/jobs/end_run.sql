@@ -15,6 +15,7 @@ declare
     has_left_write boolean;
     first_reason text;
 begin
+    perform fencegate.require_lease_privilege();
     -- A rollback of this call does not undo the termination of a writer. So it must not undo the finding,
     -- or a retry would see no open transaction, and store a success.
     if left_open = 'write' and not keeps_lease then

@@ -16,6 +16,7 @@ declare
     next fencegate.current_token;
     is_broken boolean;
 begin
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_token(fence, token);
     perform pg_advisory_xact_lock(fencegate.takeover_lock(hash));
     if not end_writers then

@@ -14,6 +14,7 @@ declare
     -- An assignment starts no executor, as `perform` would.
     is_done boolean;
 begin
+    is_done := fencegate.require_lease_privilege() is null;
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
        and not fencegate.is_scheduled_run(t) and fencegate.try_lock_token(hash)

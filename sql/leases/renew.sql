@@ -21,6 +21,7 @@ begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
     end if;
+    perform fencegate.require_lease_privilege();
     perform fencegate.require_token(fence, token);
     perform fencegate.require_ttl(coalesce(ttl, '30 s'));
     perform from fencegate.current_token t

@@ -14,6 +14,7 @@ begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
     end if;
+    perform fencegate.require_lease_privilege();
     if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
         raise exception 'fences and tokens must be lists of the same length, at most 1000'
             using errcode = 'invalid_parameter_value';

@@ -166,6 +166,99 @@ async fn role_that_may_only_read_all_data_acquires_nothing() {
     }
 }
 
+/// Every way to renew or end the lease of the fence `f`.
+const USES_OF_A_TOKEN: [&str; 10] = [
+    "renew('f', TOKEN)",
+    "renew_many('{f}', array[TOKEN])",
+    "release('f', TOKEN, failed => true)",
+    "release('f', TOKEN, unused => true)",
+    "release_idle('f', TOKEN)",
+    "release_as_owner('f', TOKEN, true, true)",
+    "begin_run('f', TOKEN, date_trunc('day', now()))",
+    "complete('f', TOKEN)",
+    "end_run('f', TOKEN)",
+    "end_run('f', TOKEN, end_writers => false)",
+];
+
+#[tokio::test]
+async fn role_that_may_only_read_all_data_cannot_use_a_token() {
+    let (backend, mut admin) = backend().await;
+    admin
+        .must("create role analyst login in role pg_read_all_data")
+        .await;
+    let token = admin
+        .text("select quote_literal(fencegate.acquire_once_for('f', date_trunc('day', now()), '1 h'))")
+        .await;
+    for (role, expected) in [("analyst", Err("42501".to_owned())), ("app", Ok(1))] {
+        let mut session = Session::open(&url_of(&backend, role)).await;
+        for call in USES_OF_A_TOKEN {
+            let sql = format!("select fencegate.{}", call.replace("TOKEN", &token));
+            session.must("begin").await;
+            assert_eq!(session.run(&sql).await, expected, "{role}: {call}");
+            session.must("rollback").await;
+        }
+    }
+}
+
+/// The token can be computed from the nonce, and members of `pg_read_all_data` can read the queue.
+#[tokio::test]
+async fn queue_does_not_store_nonces() {
+    let (_backend, mut admin) = backend().await;
+    let nonce = admin.text("select gen_random_uuid()").await;
+    let requests = format!(
+        "select fencegate.acquire('f', '1 h'), fencegate.acquire('s.slot-1', '1 h');
+         select fencegate.acquire_many('{{f}}', nonce => '{nonce}'),
+                fencegate.acquire_slot('s', 1, nonce => '{nonce}')"
+    );
+    admin.must(&requests).await;
+    let others = format!("select from fencegate.waiter w where strpos(w::text, '{nonce}') = 0");
+    assert_eq!(admin.run(&others).await, Ok(2));
+}
+
+/// After `pg_restore --no-acl`, every role may execute every function.
+#[tokio::test]
+async fn lost_privileges_give_no_role_the_rights_of_the_owner() {
+    let (backend, mut admin) = backend().await;
+    let private_definers = "
+        select string_agg(proname, ' ' order by proname) from pg_proc
+         where pronamespace = 'fencegate'::regnamespace and prosecdef
+           and not has_function_privilege('public', oid, 'execute')";
+    // The last one only makes the caller's own commit wait.
+    assert_eq!(
+        admin.text(private_definers).await,
+        "delete_idle_fences force_release reopen require_durable_commit"
+    );
+    admin
+        .must("grant execute on all routines in schema fencegate to public")
+        .await;
+    let mut app = Session::open(&url_of(&backend, "app")).await;
+    for call in [
+        "delete_idle_fences('1 h')",
+        "force_release('f')",
+        "reopen('f', date_trunc('day', now()))",
+        "reset_for_tests()",
+        "prune_rejections(0)",
+        "complete_hash('123456789')",
+    ] {
+        let sql = format!("select fencegate.{call}");
+        assert_eq!(app.run(&sql).await, Err("42501".into()), "{call}");
+        admin.must(&sql).await;
+    }
+
+    // The application can end another role's transaction only by taking the fence.
+    let token = admin.acquire("f").await;
+    admin.begin("read committed").await;
+    admin.enter("f", &token).await.unwrap();
+    let end_writers = format!(
+        "select fencegate.end_writers(fencegate.token_hash('{}'))",
+        token.expose()
+    );
+    assert_eq!(app.run(&end_writers).await, Err("42501".into()));
+    admin.must("select 1").await;
+    app.must("select fencegate.release('f', fencegate.take('f'))")
+        .await;
+}
+
 #[tokio::test]
 async fn role_without_the_schema_acquires_through_a_function_of_the_application() {
     let (backend, mut admin) = backend().await;

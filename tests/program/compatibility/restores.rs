@@ -207,25 +207,29 @@ async fn privileges_are_reported_as_they_are_after_a_restore_without_them() {
     assert!(restore(&terminal, &["--clean", "--no-acl"]));
     session.must("grant usage on schema fencegate to app").await;
 
-    let public = "every role that may use fencegate may also call delete_idle_fences, force_release, reopen";
     let report = terminal.fail(3, "fencegate doctor >&2");
     assert!(
-        report.contains(public) && report.contains("fencegate migrate"),
+        report.contains("has lost its privileges") && report.contains("fencegate migrate"),
         "{report}"
     );
     let as_app = "fencegate doctor --store $AS_APP";
     let report = terminal.fail(3, &format!("{as_app} >&2"));
-    assert!(
-        report.contains("call force_release") && !report.contains("nothing else"),
-        "{report}"
-    );
+    assert!(!report.contains("call force_release"), "{report}");
+    let refusal = terminal.fail(1, "psql $AS_APP -c \"select fencegate.force_release('f')\"");
+    assert!(refusal.contains("Run `fencegate migrate`"), "{refusal}");
     assert!(
         terminal
             .run(&format!("fencegate migrate && {as_app}"))
             .contains("but nothing else")
     );
 
-    // A grant on purpose is no problem.
+    let grant = "grant execute on function fencegate.force_release to public";
+    session.must(grant).await;
+    let report = terminal.fail(3, "fencegate doctor >&2");
+    assert!(report.contains("may also call force_release"), "{report}");
+    terminal.run("fencegate migrate");
+
+    // A grant to one role is no problem.
     let grant = "grant execute on function fencegate.reopen to app; grant update on fencegate.record to app";
     session.must(grant).await;
     let report = terminal.run(as_app);

@@ -113,7 +113,10 @@ async fn waiters_take_turns() {
     assert_eq!(ask(&mut session, "f", 3, true).await, None);
     // The second one gives up.
     session
-        .must("update fencegate.waiter set expires_at = clock_timestamp() where nonce = '00000000-0000-0000-0000-000000000002'")
+        .must(
+            "update fencegate.waiter set expires_at = clock_timestamp()
+                where nonce = fencegate.waiter_id('00000000-0000-0000-0000-000000000002')",
+        )
         .await;
     assert_eq!(ask(&mut session, "f", 4, false).await, None);
     let third = ask(&mut session, "f", 3, true).await.unwrap();

@@ -50,7 +50,7 @@ async fn every_release_wakes_the_first_waiter_only() {
                 assert_eq!(ask(&mut session, "f", waiter, true).await, None);
             }
             let gone = format!(
-                "update fencegate.waiter set expires_at = now() where nonce = '{}'",
+                "update fencegate.waiter set expires_at = now() where nonce = fencegate.waiter_id('{}')",
                 nonce(1)
             );
             session.must(&format!("{KEEP_PLACES}; {gone}")).await;

@@ -16,15 +16,19 @@ use super::report::{
 /// Functions for operators. Every migration revokes them from `public`.
 const OPERATOR_FUNCTIONS: [&str; 3] = ["delete_idle_fences", "force_release", "reopen"];
 
-/// Lists the functions among `$1` that every role may call.
+/// Lists the functions among `$1` that every role may call, and whether they reject those roles because the
+/// schema has lost its privileges (`sql/fences/require_grants.sql`).
 const PUBLIC_FUNCTIONS_QUERY: &str = "
-    select string_agg(distinct p.proname::text, ', ') from pg_proc p
-     where p.pronamespace = to_regnamespace('fencegate') and p.proname = any ($1)
+    select string_agg(distinct p.proname::text, ', ') filter (where p.proname = any ($1)),
+           bool_or(p.proname = 'require_grants') is true
+      from pg_proc p
+     where p.pronamespace = to_regnamespace('fencegate')
        and has_function_privilege('public', p.oid, 'execute')";
 
 /// This role, the statement that gives it the privileges of the schema's owner, whether it may use the
 /// schema, and what it may do there that an application may not. Only a security definer lets a role do more
-/// than its own privileges allow. `set role` depends on the role that has logged in.
+/// than its own privileges allow. `set role` depends on the role that has logged in. While the schema has
+/// lost its privileges, the functions for operators reject all roles but the owner.
 ///
 /// A member of a superuser can become that superuser, so the statement then ends in a comment that says so.
 const ROLES_QUERY: &str = "
@@ -37,6 +41,10 @@ const ROLES_QUERY: &str = "
          where p.pronamespace = to_regnamespace('fencegate') and p.prosecdef
            and has_function_privilege(r.oid, p.oid, 'execute')
            and (p.proname = any ($1) or not has_function_privilege('public', p.oid, 'execute'))
+           and not exists (select from pg_proc g
+                            where g.pronamespace = p.pronamespace and g.proname = 'require_grants'
+                              and has_function_privilege('public', g.oid, 'execute')
+                              and not pg_has_role(r.oid, g.proowner, 'usage'))
          union
         select r.*, access.verb || ' the table ' || c.relname
           from assumable r, pg_class c,
@@ -87,26 +95,31 @@ const TRIAL_LEASE: &str = "
     with fence as materialized (select 'fencegate:health:' || gen_random_uuid() as name)
     select fencegate.renew(name, fencegate.acquire(name, '1 min')) from fence";
 
-/// Checks that the schema has not lost its privileges. Postgres then lets every role call every function.
+/// Checks that the schema has not lost its privileges, and that the functions for operators are not public.
 pub async fn check_public_privileges(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
-    let query = sqlx::query_scalar(PUBLIC_FUNCTIONS_QUERY).bind(OPERATOR_FUNCTIONS);
-    if let Some::<String>(functions) = query
+    let query = sqlx::query_as(PUBLIC_FUNCTIONS_QUERY).bind(OPERATOR_FUNCTIONS);
+    let (functions, has_lost_privileges): (Option<String>, bool) = query
         .fetch_one(&mut *begin_without_standby_check(pool).await?)
-        .await?
-    {
+        .await?;
+    if has_lost_privileges {
         report
-            .add(
-                Warning,
-                format!("every role that may use fencegate may also call {functions}"),
-            )
+            .add(Warning, "the schema fencegate has lost its privileges")
             .why(
-                "an application can end the lease of any job. `pg_restore --no-acl` causes this, and also \
-                 drops your own grants",
+                "applications may be unable to read its views, and only its owner can force a release. \
+                 `pg_restore --no-acl` causes this, and also drops your own grants",
             )
             .remedy(
                 "fencegate migrate, as the owner of the schema fencegate. After such a restore, also repeat \
                  your grants, including those that served functions and triggers need",
             );
+    } else if let Some(functions) = functions {
+        report
+            .add(
+                Warning,
+                format!("every role that may use fencegate may also call {functions}"),
+            )
+            .why("an application can interfere with any job")
+            .remedy("fencegate migrate, as the owner of the schema fencegate");
     }
     Ok(())
 }
