@@ -6,6 +6,8 @@ mod migrations;
 mod opening;
 mod restored_file;
 mod sharing;
+#[cfg_attr(not(target_os = "linux"), path = "no_sharing_lock.rs")]
+mod sharing_lock;
 
 use std::{
     os::unix::fs::MetadataExt,
@@ -25,6 +27,7 @@ pub use self::{
 use self::{
     opening::{OPEN_PAUSE, OPEN_TIMEOUT, open_pool, unavailable},
     restored_file::{CommitCount, SideFile},
+    sharing_lock::SharingLock,
 };
 use super::DatabaseError;
 
@@ -47,6 +50,7 @@ pub struct SqliteFile {
     /// this copy.
     run: Arc<str>,
     side_file: Arc<SideFile>,
+    _sharing_lock: Option<Arc<SharingLock>>,
 }
 
 /// A transaction that holds the file's write lock from its start. It derefs to sqlx's connection, so you can
@@ -77,8 +81,9 @@ impl SqliteFile {
     ///   folder is missing, or the disk is full.
     /// - [`DatabaseError::Conflict`] if other processes keep the file locked for 30 seconds while the tables
     ///   are set up.
-    /// - [`DatabaseError::Url`] if the file is mounted without its folder, or if this process cannot read
-    ///   Linux's boot id. It would not share its locks with other processes.
+    /// - [`DatabaseError::Url`] if this process would not share its locks with others: the file is mounted
+    ///   without its folder, this process cannot read Linux's boot id, or the file is in use through another
+    ///   hard link or with another boot id.
     /// - [`DatabaseError::Refused`] if a newer version of fencegate has created the tables, if they need an
     ///   upgrade while another connection keeps the file open for five seconds, or if SQLite reports another
     ///   error.
@@ -86,10 +91,16 @@ impl SqliteFile {
     /// # Cancel safety
     /// If you drop the future, the file may exist without the tables. The next call creates them.
     pub async fn open(path: &Path) -> Result<Self, DatabaseError> {
-        check_sharing(path)?;
+        let sharing_lock = check_sharing(path)?;
         let give_up = Instant::now() + OPEN_TIMEOUT;
         let pool = open_pool(path, give_up).await?;
-        closing::register(&pool);
+        let sharing_lock = match sharing_lock {
+            // SQLite has only just created the file.
+            None => SharingLock::acquire(path)?,
+            lock => lock,
+        };
+        let sharing_lock = sharing_lock.map(Arc::new);
+        closing::register(&pool, sharing_lock.clone());
         let metadata = std::fs::metadata(path).map_err(|error| unavailable(path, error))?;
         let side_file = SideFile::open(path).map_err(|error| unavailable(path, error))?;
         let copy = loop {
@@ -109,6 +120,7 @@ impl SqliteFile {
             writer: Arc::default(),
             run: run.into(),
             side_file: Arc::new(side_file),
+            _sharing_lock: sharing_lock,
         })
     }
 

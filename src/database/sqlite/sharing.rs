@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use super::DatabaseError;
+use super::{DatabaseError, SharingLock};
 
 /// Checks that this process sees the same write-ahead log and the same boot as others that use the file. It
-/// neither opens nor creates the file.
+/// does not create the file. Keep the result for as long as you use the file.
 ///
 /// # Errors
 /// Returns [`DatabaseError::Url`] with the cause and the remedy.
-pub fn check_sharing(path: &Path) -> Result<(), DatabaseError> {
+pub fn check_sharing(path: &Path) -> Result<Option<SharingLock>, DatabaseError> {
     // The others would take this process's leases for those of an earlier boot, and the other way round.
     if cfg!(target_os = "linux") && crate::clock::boot().0.is_empty() {
         return Err(DatabaseError::Url(format!(
@@ -31,7 +31,7 @@ pub fn check_sharing(path: &Path) -> Result<(), DatabaseError> {
             path.display()
         )));
     }
-    Ok(())
+    SharingLock::acquire(path)
 }
 
 /// A line of `/proc/self/mountinfo`.

@@ -50,3 +50,50 @@ fn process_without_the_boot_id_is_refused() {
         assert!(error.contains("ProcSubset=pid"), "{error}");
     }
 }
+
+/// Returns a script that runs a command while another process has `host/locks.db` open.
+fn while_open(command: &str) -> String {
+    format!("fencegate run other --store sqlite:host/locks.db -- {command}")
+}
+
+#[test]
+fn open_file_is_shared_through_a_mounted_folder_and_a_symbolic_link() {
+    let terminal = host();
+    terminal.fail(75, &while_open(&with_mounts(&["host container"], SECOND_BACKUP)));
+    terminal.run("ln -sf ../host/locks.db container/locks.db");
+    terminal.fail(75, &while_open(SECOND_BACKUP));
+}
+
+#[test]
+fn hard_link_is_refused_while_the_file_is_open() {
+    let terminal = host();
+    terminal.run("ln -f host/locks.db container/locks.db; ln host/locks.db host/link.db");
+    for command in [SECOND_BACKUP, "fencegate status --store sqlite:host/link.db"] {
+        let error = terminal.fail(1, &while_open(command));
+        assert!(error.contains("such as a hard link"), "{error}");
+    }
+    assert_eq!(terminal.run("ls container"), "locks.db\n");
+    // A link alone, as backup tools make it, does no harm.
+    terminal.fail(75, SECOND_BACKUP);
+}
+
+#[test]
+fn another_boot_id_is_refused_while_the_file_is_open() {
+    let terminal = host();
+    terminal.run("cat /proc/sys/kernel/random/uuid > boot_id");
+    let mounts = ["host container", "boot_id /proc/sys/kernel/random/boot_id"];
+    let second_backup = with_mounts(&mounts, SECOND_BACKUP);
+    let error = terminal.fail(1, &while_open(&second_backup));
+    assert!(error.contains("another boot id"), "{error}");
+    // Otherwise it is a reboot.
+    terminal.run(&second_backup);
+}
+
+#[test]
+fn process_that_creates_the_file_refuses_a_hard_link_too() {
+    let terminal = Terminal::new();
+    terminal.run("mkdir host container");
+    let command = format!("sh -c 'ln host/locks.db container && {SECOND_BACKUP}'");
+    let error = terminal.fail(1, &while_open(&command));
+    assert!(error.contains("such as a hard link"), "{error}");
+}

@@ -16,12 +16,15 @@ use crate::args::values::read_error;
 
 pub async fn check(report: &mut Report, file: &Path, is_default: bool) {
     report.server(format!("database: sqlite file {}", file.display()));
-    if let Err(error) = check_sharing(file) {
-        report
-            .add(Down, error.to_string())
-            .why("this program does not open the file");
-        return;
-    }
+    let _sharing_lock = match check_sharing(file) {
+        Ok(lock) => lock,
+        Err(error) => {
+            report
+                .add(Down, error.to_string())
+                .why("this program does not open the file");
+            return;
+        }
+    };
     if let Err(error) = check_writable(file, is_default) {
         report
             .add(Warning, format!("the file cannot be written: {error}"))
