@@ -8,6 +8,10 @@ use std::net::Ipv6Addr;
 use crate::server_url::decode;
 use crate::{server_url::split_login, text};
 
+/// For `a/prefix,b/prefix`, which would otherwise name only the server `a`.
+pub const COMMA_IN_PATH: &str = "a comma must not follow the servers: list all servers first, and write the \
+    prefix or path once, at the end";
+
 /// The parts of a URL, still percent-encoded.
 pub struct ServerUrl<'a> {
     pub scheme: &'a str,
@@ -44,6 +48,9 @@ impl<'a> ServerUrl<'a> {
             None => (rest, None),
         };
         let (servers, path) = rest.split_once('/').unwrap_or((rest, ""));
+        if path.contains(',') {
+            return Err(COMMA_IN_PATH.into());
+        }
         let servers: Vec<_> = servers.split(',').collect();
         if servers.iter().any(|server| host_and_port(server).is_none()) {
             return Err(format!(

@@ -10,7 +10,7 @@ use url::form_urlencoded;
 
 use crate::{
     error::Error,
-    lock::service_url::ServerUrl,
+    lock::service_url::{COMMA_IN_PATH, ServerUrl},
     lock::{DEFAULT_PREFIX, certificates::CertificateFiles},
     server_url::UrlSource,
 };
@@ -123,6 +123,10 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
     let query = url.query.unwrap_or_default();
     let (login, hosts) = (url.login.unwrap_or_default(), &url.servers);
 
+    let has_server_in_prefix = |(name, value): (&str, &str)| name == "prefix" && value.contains(',');
+    if url.parameters().any(has_server_in_prefix) {
+        return Err(COMMA_IN_PATH.into());
+    }
     let (mut prefix, mut sentinel_login) = (DEFAULT_PREFIX.to_owned(), RedisConnectionInfo::default());
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match (&*name, kind) {

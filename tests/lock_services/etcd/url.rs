@@ -43,6 +43,8 @@ fn other_urls_are_refused() {
         "etcd://a b",
         "etcd://::1",
         "etcd://a/x//y",
+        "etcd://a/,b/",
+        "etcd://a:1/x,b:1/x",
         "etcd://user@a",
         "etcd://:password@a",
         "etcd://%ff:password@a",

@@ -78,6 +78,12 @@ fn errors_name_the_cause_and_hide_the_password() {
             "redis://:hunter2@a/0/locks",
             "the path must be the number",
         ),
+        (
+            "redis",
+            "redis://:hunter2@a?prefix=p,b?prefix=p",
+            "once, at the end",
+        ),
+        ("redis", "redis+sentinel://:hunter2@a/main,b", "once, at the end"),
         ("redis", "redis://:hunter2@a?ca=f", "need TLS"),
         ("redis", "rediss://:hunter2@a?cert=f", "must be given together"),
         ("redis", "redis://:hunter2@a#insecure", "percent-encode"),

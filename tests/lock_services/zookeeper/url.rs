@@ -47,6 +47,8 @@ fn unusable_urls_are_refused_without_showing_the_password() {
         "zookeeper://a\tb",
         "zookeeper://::1",
         "zookeeper://a//",
+        "zookeeper://a/shop,b/shop",
+        "zookeeper://app:hunter2@a/shop,b",
         "zookeeper://a/x//y",
         "zookeeper://a/x/../y",
         "zookeeper://a/zookeeper/y",
