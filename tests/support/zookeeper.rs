@@ -60,6 +60,14 @@ impl ZooKeeperBuilder {
         self.set("forceSync", "yes")
     }
 
+    /// Makes it the leader of an ensemble of one server, with these addresses: `host:quorum port:election port`.
+    pub fn alone_in_ensemble(self, addresses: &str) -> Self {
+        self.set("standaloneEnabled", false)
+            .set("initLimit", 100)
+            .set("syncLimit", 100)
+            .set("server.1", addresses)
+    }
+
     /// Opens a second port for TLS. The folder has `ca.pem` and `server-with-key.pem`.
     pub fn tls(mut self, certificates: &Path) -> Self {
         self.certificates = Some(certificates.into());
@@ -204,6 +212,10 @@ fn spawn(folder: &TempDir, port: &Port, settings: &[(String, String)]) -> Proces
     );
     for (name, value) in settings {
         lines.push_str(&format!("{name}={value}\n"));
+    }
+    if lines.contains("\nserver.1=") {
+        std::fs::create_dir_all(folder.path().join("data")).unwrap();
+        std::fs::write(folder.path().join("data/myid"), "1").unwrap();
     }
     let configuration = folder.path().join("zoo.cfg");
     std::fs::write(&configuration, lines).unwrap();

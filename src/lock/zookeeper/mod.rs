@@ -471,9 +471,7 @@ impl LockServiceAdmin for ZookeeperLocks {
                 service: format!("zookeeper at {address}"),
                 detail: self.connector.explain(error),
             };
-            let mut facts = status
-                .map(|status| parse_server_status(&status))
-                .map_err(unavailable);
+            let mut facts = status.map_err(unavailable);
             if let Ok(facts) = &mut facts
                 && let Ok(Ok(longest)) = in_time(self.connector.longest_session(address)).await
             {
@@ -520,7 +518,7 @@ impl LockServiceAdmin for ZookeeperLocks {
 }
 
 /// Reads a server's status with the command `srvr`.
-async fn read_server_status(server: &str, tls: Option<&ZookeeperTls>) -> io::Result<String> {
+async fn read_server_status(server: &str, tls: Option<&ZookeeperTls>) -> io::Result<Facts> {
     async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<String> {
         stream.write_all(b"srvr").await?;
         let mut status = String::new();
@@ -531,10 +529,14 @@ async fn read_server_status(server: &str, tls: Option<&ZookeeperTls>) -> io::Res
     let (host, port) = host_and_port(server).ok_or(io::ErrorKind::InvalidInput)?;
     let host = host.trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, port.unwrap_or(2181))).await?;
-    match tls {
-        None => ask(stream).await,
-        Some(tls) => ask(tls.connect(host, stream).await?).await,
-    }
+    let peer = stream.peer_addr()?;
+    let status = match tls {
+        None => ask(stream).await?,
+        Some(tls) => ask(tls.connect(host, stream).await?).await?,
+    };
+    let mut facts = parse_server_status(&status);
+    facts.settings.insert("IP address and port", peer.to_string());
+    Ok(facts)
 }
 
 /// Parses the response to `srvr`. It has none of the fields if the server's configuration does not allow the

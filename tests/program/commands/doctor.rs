@@ -765,6 +765,38 @@ async fn zookeeper_that_runs_standalone_is_a_warning() {
 }
 
 #[tokio::test]
+async fn zookeeper_servers_of_different_ensembles_are_unsafe() {
+    let ports: [Port; 4] = std::array::from_fn(|_| Port::reserve());
+    let lead = |quorum: &Port, election: &Port| {
+        let addresses = format!("127.0.0.1:{}:{}", quorum.number(), election.number());
+        ZooKeeper::builder().alone_in_ensemble(&addresses).start()
+    };
+    let (alone, leader, other_leader) = tokio::join!(
+        ZooKeeper::start(),
+        lead(&ports[0], &ports[1]),
+        lead(&ports[2], &ports[3])
+    );
+    let terminal = Terminal::new();
+    for (one, other, status, finding) in [
+        (&leader, &alone, UNSAFE_STATUS, ("unsafe", "runs standalone, but")),
+        (
+            &leader,
+            &other_leader,
+            UNSAFE_STATUS,
+            ("unsafe", "are both leaders"),
+        ),
+        (&alone, &alone, WARNINGS_STATUS, ("warning", "it runs standalone")),
+    ] {
+        let servers = format!(
+            "--store sqlite:store.db --locks zookeeper://{},{}",
+            one.endpoint(),
+            other.endpoint()
+        );
+        check(&terminal, &servers, status, [finding]);
+    }
+}
+
+#[tokio::test]
 async fn check_that_fails_hides_no_other_problem() {
     let (terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
     let mut session = Session::open(&server.url()).await;

@@ -42,12 +42,19 @@ const ETCD_QUOTA_WARNING_PERCENT: u64 = 50;
 const ZOOKEEPER_CONNECTION_LIMIT: &str = "If the server closes each new connection, this machine may have \
     reached maxClientCnxns in zoo.cfg, which the server's log reports as \"Too many connections\"";
 
-const ZOOKEEPER_BUGS: &[KnownBug] = &[KnownBug {
-    severity: Note,
-    fixed_in: &[[3, 8, 2]],
-    effect: "its answers to a create inside a transaction lack the zxid (ZOOKEEPER-4026). fencegate \
+const ZOOKEEPER_BUGS: &[KnownBug] = &[
+    KnownBug {
+        severity: Down,
+        fixed_in: &[[3, 5, 1]],
+        effect: "this version lacks container znodes, so it grants no lock",
+    },
+    KnownBug {
+        severity: Note,
+        fixed_in: &[[3, 8, 2]],
+        effect: "its answers to a create inside a transaction lack the zxid (ZOOKEEPER-4026). fencegate \
         does not need it there",
-}];
+    },
+];
 
 pub fn check(report: &mut Report, service: &str, server: &Server) {
     report.server(format!("lock service: {service} at {}", server.address));
@@ -93,6 +100,42 @@ pub fn check_same_cluster(report: &mut Report, servers: &[Server]) {
                 "name the members of one cluster in --locks. If a replaced member has founded a cluster by \
                  mistake, and no other program uses it, run etcdctl member add, and start that member \
                  without data and with --initial-cluster-state=existing",
+            );
+    }
+}
+
+/// Checks that the servers in a ZooKeeper URL can belong to one ensemble. ZooKeeper tells no id of it, but an
+/// ensemble has only one leader, and no standalone server.
+pub fn check_same_ensemble(report: &mut Report, servers: &[Server]) {
+    let known = servers.iter().filter_map(|server| {
+        let facts = server.facts.as_ref().ok()?;
+        Some((
+            &server.address,
+            facts.setting("mode")?,
+            facts.setting("IP address and port")?,
+        ))
+    });
+    let known: Vec<_> = known.collect();
+    let pairs = known
+        .iter()
+        .flat_map(|one| known.iter().map(move |other| (one, other)));
+    for (&(one, mode, peer), &(other, other_mode, other_peer)) in pairs {
+        let finding = match (mode, other_mode) {
+            // Two names of one server.
+            _ if peer == other_peer => continue,
+            ("standalone", _) => format!("{one} runs standalone, but the URL also names {other}"),
+            ("leader", "leader") => format!("{one} and {other} are both leaders"),
+            _ => continue,
+        };
+        return report
+            .add(Unsafe, finding)
+            .why(
+                "servers of different ensembles each grant the same lock, so holders displace each other and \
+                 renewals fail",
+            )
+            .remedy(
+                "name the servers of one ensemble in --locks, each once. They must all have the same server.N \
+                 lines in zoo.cfg",
             );
     }
 }
@@ -309,6 +352,15 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
 #[cfg(test)]
 mod tests {
     use super::{super::report::Severity, *};
+
+    #[test]
+    fn zookeeper_without_container_znodes_is_down() {
+        for (version, severity) in [("3.4.14", Down), ("3.5.5", Note)] {
+            let mut report = Report::default();
+            check_version(&mut report, "ZooKeeper", version, ZOOKEEPER_BUGS);
+            assert_eq!(report.worst(), severity, "{version}");
+        }
+    }
 
     #[test]
     fn etcd_in_docker_compose_has_no_known_bug() {

@@ -140,6 +140,7 @@ impl DoctorCommand {
                 lock_services::check(report, service.name(), server);
             }
             lock_services::check_same_cluster(report, &servers);
+            lock_services::check_same_ensemble(report, &servers);
             if servers.iter().any(|server| server.facts.is_ok()) {
                 lock_services::check_rights(report, &*service).await;
             }
