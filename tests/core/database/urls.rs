@@ -69,6 +69,18 @@ async fn urls_of_other_programs_are_understood() {
             "m e db:5432 shop VerifyFull",
         ),
         (
+            "jdbc:postgresql://db/shop?user=me&sslmode=require&ssl=true",
+            "me db:5432 shop Require",
+        ),
+        (
+            "jdbc:postgresql://db/shop?user=me&sslmode=prefer&ssl=true",
+            "me db:5432 shop Prefer",
+        ),
+        (
+            "jdbc:postgresql://db/shop?user=me&ssl=true&sslmode=prefer",
+            "me db:5432 shop Prefer",
+        ),
+        (
             "jdbc:postgresql:shop?user=me&port=1",
             "me localhost:1 shop Prefer",
         ),
@@ -143,7 +155,9 @@ async fn parameters_decide_how_the_connection_is_protected() {
         ("sslmode=verify-full&ssl=false", PgSslMode::VerifyFull),
         ("sslmode=VERIFY-FULL&ssl=require", PgSslMode::VerifyFull),
         ("sslmode=require&ssl=disable", PgSslMode::Require),
-        ("sslmode=disable&ssl=true", PgSslMode::VerifyFull),
+        ("sslmode=disable&ssl=true", PgSslMode::Require),
+        ("sslmode=require&ssl=true", PgSslMode::Require),
+        ("sslmode=verify-full&ssl=true", PgSslMode::VerifyFull),
         ("ssl=false&sslmode=require", PgSslMode::Require),
         ("ssl=true&sslmode=require", PgSslMode::Require),
         ("ssl=false", PgSslMode::Disable),

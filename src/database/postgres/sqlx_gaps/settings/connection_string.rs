@@ -51,6 +51,10 @@ impl UrlParameters {
             ("schema", ..) => return self.set("options[search_path]", &format!("\"{value}\"")),
             ("currentSchema" | "schema_search_path", ..) => ("options[search_path]", value),
             ("connectTimeout", ..) => ("connect_timeout", value),
+            // That is its meaning for libpq.
+            ("ssl", _, "true") if self.values.contains_key("sslmode") => {
+                return self.raise_ssl_mode("require");
+            }
             ("ssl", _, "true") => return self.raise_ssl_mode("verify-full"),
             ("ssl", _, "false") => return self.raise_ssl_mode("disable"),
             (_, "ssl", _) => return self.raise_ssl_mode(value),
@@ -133,6 +137,10 @@ impl UrlParameters {
             let is_form_encoded = !is_for_libpq || name == "options" && !value.contains("%20");
             let value = value.replace('+', if is_form_encoded { " " } else { "+" });
             let (name, value) = (decode_text(name)?, decode_text(&value)?);
+            // pgjdbc reads `ssl` only if there is no `sslmode`.
+            if url.starts_with("jdbc:") && name == "ssl" && self.values.contains_key("sslmode") {
+                continue;
+            }
             self.set(&name, &value);
             if name == "host" {
                 host_parameters.push(value);
