@@ -6,6 +6,8 @@ use std::{
     path::Path,
 };
 
+const MIB: u64 = 1 << 20;
+
 /// The size limit in MiB for a file with settings, clients, keys, certificates or a token.
 pub const MAX_FILE_MIB: u64 = 16;
 
@@ -36,15 +38,22 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
 /// # Errors
 /// Returns [`io::ErrorKind::FileTooLarge`] if there are more than `max_mib` mebibytes.
 pub fn read_limited(file: File, max_mib: u64) -> io::Result<Vec<u8>> {
-    let limit = max_mib << 20;
-    let mut bytes = Vec::new();
-    if file.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
-        return Err(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            format!("it is larger than the limit of {max_mib} MiB: check that it is the right file"),
-        ));
+    // One buffer would double as it grows, and so need up to three times the limit.
+    let mut chunks = Vec::new();
+    let mut length = 0;
+    while length <= max_mib * MIB {
+        let mut chunk = Vec::with_capacity(MIB as usize);
+        let chunk_length = (&file).take(MIB).read_to_end(&mut chunk)? as u64;
+        chunks.push(chunk);
+        length += chunk_length;
+        if chunk_length < MIB && length <= max_mib * MIB {
+            return Ok(chunks.concat());
+        }
     }
-    Ok(bytes)
+    Err(io::Error::new(
+        io::ErrorKind::FileTooLarge,
+        format!("it is larger than the limit of {max_mib} MiB: check that it is the right file"),
+    ))
 }
 
 #[cfg(test)]

@@ -23,9 +23,9 @@ const SMALL_FILE_READERS: [&str; 17] = [
     "config check --store \"postgres://127.0.0.1:1/a?sslcert=server.pem&sslkey=$F\"",
 ];
 
-/// Runs the program with 3 GiB of memory, and returns all that it prints.
+/// Runs the program with 768 MiB of memory, and returns all that it prints.
 fn refusal(terminal: &Terminal, file: &str, arguments: &str) -> String {
-    let limit = "ulimit -d 3145728; export TOKIO_WORKER_THREADS=2";
+    let limit = "ulimit -d 786432; export TOKIO_WORKER_THREADS=2";
     terminal.run(&format!("{limit}; F={file}; ! fencegate {arguments} 2>&1"))
 }
 
