@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 104;
+    revision constant int := 105;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1379,7 +1379,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 104$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 105$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -6142,7 +6142,7 @@ create or replace function fencegate.protect_flags(
                 when fence is not null then array['--fence-prefix', rtrim(fence, '/')] end
         || case when fence_column is not null then array['--fence-column', fence_column::text] end
         || case mode when 'report' then array['--mode', 'report'] end
-        || case when cardinality(operations) < 3
+        || case when not operations @> '{insert,update,delete}'
                 then array['--operations', array_to_string(operations, ',')] end;
 $file$;
 
@@ -7055,7 +7055,9 @@ begin
             select array[t.name, concat(rtrim(p.fence, '/'), '(in column ' || p.fence_column || ')',
                                         case p.mode when 'optional' then '(any)' end),
                          case when t.name in (select b.protected_table from fencegate.broken_protections() b)
-                              then 'NOT PROTECTED' else p.mode end]
+                              then 'NOT PROTECTED' else p.mode end
+                         || case when not p.operations @> '{insert,update,delete}'
+                                 then ' (only ' || array_to_string(p.operations, ', ') || ')' else '' end]
               from fencegate.protections() p, format('%I.%I', p.schema_name, p.table_name) t (name)
              order by t.name);
         if cardinality(cells) > 0 then

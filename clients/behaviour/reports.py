@@ -56,7 +56,8 @@ EVENTS = r"""
     create table "Line Item" (tenant text);
     create table broken (id int);
     select fencegate.protect('invoice', 'billing'), fencegate.protect('broken', 'billing'),
-           fencegate.protect('"Line Item"', fence_column => 'tenant', mode => 'report');
+           fencegate.protect('"Line Item"', fence_column => 'tenant', mode => 'report',
+                             operations => 'delete, update');
     alter table broken disable trigger user;
 
     insert into fencegate.rejection (fence, reason, presented, current, late, source, client, relation, count)

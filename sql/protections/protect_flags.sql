@@ -8,5 +8,5 @@ create or replace function fencegate.protect_flags(
                 when fence is not null then array['--fence-prefix', rtrim(fence, '/')] end
         || case when fence_column is not null then array['--fence-column', fence_column::text] end
         || case mode when 'report' then array['--mode', 'report'] end
-        || case when cardinality(operations) < 3
+        || case when not operations @> '{insert,update,delete}'
                 then array['--operations', array_to_string(operations, ',')] end;

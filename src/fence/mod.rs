@@ -533,6 +533,9 @@ pub struct ProtectedTable {
     pub fence_prefix: Option<String>,
     /// `enforce`, `report` or `optional`, or `NOT PROTECTED` if its triggers were dropped or changed.
     pub mode: String,
+    /// Which of `insert`, `update` and `delete` are checked, unless all three are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operations: Option<Vec<String>>,
     /// Whether it is known to have been protected in optional mode, even if it is not protected any more.
     #[serde(skip)]
     pub is_optional: bool,

@@ -12,6 +12,7 @@ const ALL_QUERY: &str = r#"
     select t.name as "table", p.fence_column as "column", p.mode = 'optional' as is_optional,
            case when p.fence_column is null then p.fence end as fence,
            case when p.fence_column is not null then rtrim(p.fence, '/') end as fence_prefix,
+           case when not p.operations @> '{insert,update,delete}' then p.operations end as operations,
            case when t.name in (select b.protected_table from fencegate.broken_protections() b)
                 then 'NOT PROTECTED' else p.mode end as mode
       from fencegate.protections() p, format('%I.%I', p.schema_name, p.table_name) t (name)
@@ -26,6 +27,7 @@ pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTab
             column: row.try_get("column")?,
             fence_prefix: row.try_get("fence_prefix")?,
             mode: row.try_get("mode")?,
+            operations: row.try_get("operations")?,
             is_optional: row.try_get("is_optional")?,
         })
     };

@@ -64,6 +64,13 @@ async fn table_is_protected_and_unprotected() {
         "table": "public.invoice", "fence": null, "column": "ledger", "mode": "enforce", "operations": "update,delete",
     });
     assert_eq!(json(&terminal.run(protect)), protected);
+    let status = terminal.run("fencegate status");
+    assert!(status.contains("  enforce (only update, delete)\n"), "{status}");
+    let status = json(&terminal.run("fencegate status --output json"));
+    assert_eq!(
+        status["protected_tables"][0]["operations"],
+        json!(["update", "delete"])
+    );
     session.must(insert).await;
     assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
 

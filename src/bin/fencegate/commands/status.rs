@@ -258,6 +258,7 @@ fn with_lost_protections(mut tables: Vec<ProtectedTable>, lost: &[LostProtection
                 column: None,
                 fence_prefix: None,
                 mode: "NOT PROTECTED".into(),
+                operations: None,
                 is_optional: false,
             });
         }
@@ -403,7 +404,11 @@ fn format_tables(tables: &[ProtectedTable]) -> String {
             "(any, or in a column)"
         };
         let fence = fence.unwrap_or_else(|| placeholder.into());
-        [protected.table.clone(), fence, protected.mode.clone()]
+        let mode = match &protected.operations {
+            Some(operations) => format!("{} (only {})", protected.mode, operations.join(", ")),
+            None => protected.mode.clone(),
+        };
+        [protected.table.clone(), fence, mode]
     });
     table(["TABLE", "FENCE", "MODE"], rows)
 }

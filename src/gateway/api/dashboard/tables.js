@@ -12,11 +12,12 @@ const TABLE_REFUSALS = {
   truncate: 'A truncate would have removed the rows of every fence',
 };
 
-function tableRow({ table, fence, column, fence_prefix: prefix = '', mode }) {
+function tableRow({ table, fence, column, fence_prefix: prefix = '', mode, operations }) {
   const guard = fence ? ['fence ', link(fence)]
     : column ? `fence in column ${column}` + (prefix && `, with the prefix ${prefix}`) : 'any fence';
   const state = mode === 'report' ? badge('warn', mode) : badge(TABLE_MODES[mode] ? 'plain' : 'bad', mode);
-  return listRow(table, state, faint(TABLE_MODES[mode]), guard);
+  const scope = operations ? `, only for ${operations.join(' and ')}` : '';
+  return listRow(table, state, faint(TABLE_MODES[mode]), [guard, scope]);
 }
 
 function tablesSection({ protected_tables: tables = [], protected_table_count: total = 0 }) {
