@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 105;
+    revision constant int := 106;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -426,7 +426,7 @@ as $$
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
         ('unfenced_tables', 'fence,writer'),
-        ('uninstall', 'delete_records'),
+        ('uninstall', 'delete_records,force'),
         ('unprotect', 'target'),
         ('unprotect_schema', 'target'),
         ('unregister_session', 'key'),
@@ -1379,7 +1379,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 105$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 106$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -8987,14 +8987,24 @@ $file$;
 
 -- sql/install/uninstall.sql
 execute $file$
--- Removes fencegate from this database, also while jobs run: first the protections, then its objects and its schema. It reports the leases
--- that end. For a superuser, or the owner of the schema and of the protected tables. Not in a transaction block:
+-- Beside the signature without `force`, calls would be ambiguous.
+do $$ begin
+    if to_regprocedure('fencegate.uninstall(boolean)') is not null then
+        drop procedure fencegate.uninstall(boolean);
+    end if;
+end $$;
+
+-- Removes fencegate from this database: first the protections, then its objects and its schema. It fails while
+-- a lease is held. With `force`, it reports those leases and ends them. For a superuser, or the owner of the
+-- schema and of the protected tables. Not in a transaction block:
 --
 --   call fencegate.uninstall();
 --
 -- Each table is unprotected in transactions of its own. To hold several tables at once would deadlock with the jobs. Each lock is awaited for
 -- less than deadlock_timeout, so that Postgres ends no job's transaction, and a table's writers queue for a moment only.
-create or replace procedure fencegate.uninstall(delete_records boolean default false)
+create or replace procedure fencegate.uninstall(
+    delete_records boolean default false, force boolean default false
+)
     language plpgsql
 as $$
 declare
@@ -9007,6 +9017,7 @@ declare
     moves text;
     drops text;
     records bigint;
+    held text[];
     lease record;
     give_up timestamptz;
     is_blocked boolean := false;
@@ -9058,6 +9069,14 @@ begin
             using errcode = 'dependent_objects_still_exist',
                   hint = 'Save the table fencegate.record if you need them. Then add --delete-records, '
                          'or in SQL: call fencegate.uninstall(delete_records => true)';
+    end if;
+    held := array(select format('"%s"', f.name) from fencegate.fences f where f.held order by f.name);
+    if cardinality(held) > 0 and force is not true then
+        raise exception 'nothing was removed, because these fences are held: %',
+            array_to_string(held[:10], ', ') || coalesce(' and ' || nullif(cardinality(held[11:]), 0) || ' more', '')
+            using errcode = 'object_in_use',
+                  hint = 'Stop their holders. To end their leases anyway, add --force, or in SQL: '
+                         'call fencegate.uninstall(force => true)';
     end if;
     for lease in select f.name, f.service, f.label, f.expires_at from fencegate.fences f where f.held order by f.name loop
         raise warning 'fence "%" is still held%, and its holder loses the lease', lease.name,

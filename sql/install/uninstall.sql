@@ -1,11 +1,21 @@
--- Removes fencegate from this database, also while jobs run: first the protections, then its objects and its schema. It reports the leases
--- that end. For a superuser, or the owner of the schema and of the protected tables. Not in a transaction block:
+-- Beside the signature without `force`, calls would be ambiguous.
+do $$ begin
+    if to_regprocedure('fencegate.uninstall(boolean)') is not null then
+        drop procedure fencegate.uninstall(boolean);
+    end if;
+end $$;
+
+-- Removes fencegate from this database: first the protections, then its objects and its schema. It fails while
+-- a lease is held. With `force`, it reports those leases and ends them. For a superuser, or the owner of the
+-- schema and of the protected tables. Not in a transaction block:
 --
 --   call fencegate.uninstall();
 --
 -- Each table is unprotected in transactions of its own. To hold several tables at once would deadlock with the jobs. Each lock is awaited for
 -- less than deadlock_timeout, so that Postgres ends no job's transaction, and a table's writers queue for a moment only.
-create or replace procedure fencegate.uninstall(delete_records boolean default false)
+create or replace procedure fencegate.uninstall(
+    delete_records boolean default false, force boolean default false
+)
     language plpgsql
 as $$
 declare
@@ -18,6 +28,7 @@ declare
     moves text;
     drops text;
     records bigint;
+    held text[];
     lease record;
     give_up timestamptz;
     is_blocked boolean := false;
@@ -69,6 +80,14 @@ begin
             using errcode = 'dependent_objects_still_exist',
                   hint = 'Save the table fencegate.record if you need them. Then add --delete-records, '
                          'or in SQL: call fencegate.uninstall(delete_records => true)';
+    end if;
+    held := array(select format('"%s"', f.name) from fencegate.fences f where f.held order by f.name);
+    if cardinality(held) > 0 and force is not true then
+        raise exception 'nothing was removed, because these fences are held: %',
+            array_to_string(held[:10], ', ') || coalesce(' and ' || nullif(cardinality(held[11:]), 0) || ' more', '')
+            using errcode = 'object_in_use',
+                  hint = 'Stop their holders. To end their leases anyway, add --force, or in SQL: '
+                         'call fencegate.uninstall(force => true)';
     end if;
     for lease in select f.name, f.service, f.label, f.expires_at from fencegate.fences f where f.held order by f.name loop
         raise warning 'fence "%" is still held%, and its holder loses the lease', lease.name,

@@ -64,7 +64,7 @@ async fn each_refusal_is_recorded_and_no_other_write() {
     }
     session.must("drop table payment").await;
     assert_eq!(session.text(LATEST).await, "missing");
-    session.must("call fencegate.uninstall()").await;
+    session.must("call fencegate.uninstall(force => true)").await;
 }
 
 #[tokio::test]

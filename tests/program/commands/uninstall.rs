@@ -29,7 +29,7 @@ async fn running_job_loses_no_transaction_to_a_deadlock() {
     let token = session.acquire("f").await;
     let mut job = backend.session().await;
     job.must("begin; select from b").await;
-    let mut uninstall = terminal.start("fencegate uninstall");
+    let mut uninstall = terminal.start("fencegate uninstall --force");
     session
         .until("select count(*) > 0 from pg_locks where not granted")
         .await;
@@ -53,6 +53,25 @@ async fn running_job_loses_no_transaction_to_a_deadlock() {
 }
 
 #[tokio::test]
+async fn held_lease_stops_it_before_anything_is_removed() {
+    let (_backend, mut session, terminal) = open().await;
+    terminal.run("fencegate lease acquire f --ttl 1h");
+    let error = terminal.fail(1, "fencegate uninstall");
+    assert!(
+        error.contains("are held: \"f\"") && error.contains("--force"),
+        "{error}"
+    );
+    assert_eq!(
+        session.run("call fencegate.uninstall()").await,
+        Err("55006".into())
+    );
+    assert_eq!(session.run("insert into a values (1)").await, Err("ZF003".into()));
+    session.expire("f").await;
+    terminal.run("fencegate uninstall");
+    assert_eq!(session.text(SCHEMAS).await, "0");
+}
+
+#[tokio::test]
 async fn tables_in_a_protected_schema_are_released() {
     let (_backend, mut session, terminal) = open().await;
     session
@@ -66,7 +85,7 @@ async fn tables_in_a_protected_schema_are_released() {
 #[tokio::test]
 async fn stored_records_are_deleted_on_request_only() {
     let (_backend, mut session, terminal) = open().await;
-    terminal.run("fencegate write f key value --token $(fencegate lease acquire f)");
+    terminal.run("fencegate run f -- fencegate write f key value");
     let error = terminal.fail(1, "fencegate uninstall");
     assert!(
         error.contains("1 record") && error.contains("delete_records") && error.contains("--delete-records"),

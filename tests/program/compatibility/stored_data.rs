@@ -323,6 +323,8 @@ async fn schema_is_uninstalled_with_and_without_an_upgrade() {
         let (server, _session) = baseline.restore().await;
         let mut terminal = Terminal::new();
         terminal.set("DATABASE_URL", &server.url());
-        terminal.run(&format!("{upgrade} && fencegate uninstall --delete-records"));
+        terminal.run(&format!(
+            "{upgrade} && fencegate uninstall --delete-records --force"
+        ));
     }
 }

@@ -6,7 +6,10 @@ use fencegate::{
     DatabaseError,
     internal::{
         connect,
-        database::{postgres, schema::source_file},
+        database::{
+            postgres,
+            schema::{REVISION, source_file},
+        },
     },
 };
 
@@ -17,13 +20,17 @@ use crate::{args::StoreArgs, output::print_line};
 
 #[derive(Args)]
 #[command(
-    after_help = "You can uninstall while jobs are running. The command waits for their transactions, and \
-        lists the leases that are still held. `fencegate run` terminates a command whose lease is gone."
+    after_help = "First remove fencegate from your jobs. While a lease is held, the command fails and changes \
+        nothing. With --force, it waits for the holders' transactions, and lists the leases that it ends. \
+        `fencegate run` terminates a command whose lease is gone."
 )]
 pub struct UninstallCommand {
     /// Delete the records that gateways have stored, too
     #[arg(long)]
     delete_records: bool,
+    /// Remove fencegate even while leases are held
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -39,13 +46,17 @@ impl UninstallCommand {
         }
         let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
         let mut connection = postgres::acquire(&pool).await?;
-        // Create the procedure first, because an older schema lacks it. Create `schema_objects` only if it is
-        // missing, because a newer schema has its own list of objects.
+        // An older schema lacks the procedure or its parameters, and its list of objects does not know them. A
+        // newer schema keeps its own.
         let create = sqlx::raw_sql(AssertSqlSafe(format!(
             "do $create$ begin
-                 {}
-                 if to_regproc('fencegate.schema_objects') is null then {} end if;
+                 if not exists (select from pg_proc p
+                                 where p.pronamespace = to_regnamespace('fencegate') and p.proname = 'revision'
+                                   and substring(p.prosrc from '[0-9]+')::int > {}) then
+                     {} {}
+                 end if;
              end $create$",
+            *REVISION,
             source_file("install/uninstall.sql"),
             source_file("install/schema_objects.sql"),
         )));
@@ -64,7 +75,10 @@ impl UninstallCommand {
         };
         // Call the procedure without a prepared statement. Poolers keep those only within a transaction, and
         // the procedure cannot run in one, because it commits.
-        let call = format!("call fencegate.uninstall({})", self.delete_records);
+        let call = format!(
+            "call fencegate.uninstall({}, {})",
+            self.delete_records, self.force
+        );
         let call = sqlx::raw_sql(AssertSqlSafe(call));
         call.execute(&mut *connection).await.map_err(explain)?;
         print_line("fencegate is removed from this database, and no table is protected any more")
