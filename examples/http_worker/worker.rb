@@ -4,7 +4,7 @@
 #
 #   psql "$DATABASE_URL" -f schema.sql
 #   fencegate serve --migrate --store "$DATABASE_URL" --locks etcd://localhost:2379 \
-#     --table example_http_invoice:fence=billing --function example_pay:fence=billing --time-zone UTC
+#     --table example_http_invoice:fence=billing --function example_pay:fence=billing
 #   ruby worker.rb http://127.0.0.1:7411
 require "bigdecimal"
 require "json"

@@ -52,7 +52,7 @@ class PatroniCluster(Cluster):
                 "bin_dir": str(Path(program("pg_controldata")).resolve().parent),
                 "pgpass": f"{data}.pgpass",
                 "pg_hba": AUTHENTICATION.strip().splitlines(),
-                "parameters": {"unix_socket_directories": str(self.folder), "log_timezone": "UTC"},
+                "parameters": {"unix_socket_directories": str(self.folder), "timezone": "UTC"},
                 "authentication": {"superuser": login, "replication": login},
             },
         }

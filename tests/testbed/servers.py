@@ -187,8 +187,8 @@ class Servers(ExitStack):
             authentication = ["--auth=scram-sha-256", "--pwfile=password"]
         self.run(self._without_root([*initdb, *authentication, "-E", "UTF8", "--no-locale"]))
         address = [f"port = {port}", "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''"]
-        # initdb takes the machine's zone. With any but UTC, a gateway would need --time-zone.
-        zone = "log_timezone = 'UTC'"
+        # initdb takes the machine's zone.
+        zone = "timezone = 'UTC'"
         with (data / "postgresql.conf").open("a") as file:
             print(*address, zone, *settings, sep="\n", file=file)
         return self.control_postgres(data)

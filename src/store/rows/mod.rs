@@ -176,7 +176,7 @@ impl Default for Limits {
 }
 
 /// The operator's settings for the sessions that read or write rows, or call functions. They override the
-/// defaults of the role and the database.
+/// defaults of the server, the database and the role.
 #[derive(Debug, Clone, Default)]
 pub struct SessionSettings {
     /// `TimeZone` of Postgres.

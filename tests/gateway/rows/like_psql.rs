@@ -1,7 +1,7 @@
 //! A row looks as if psql had written it: the same time zone, order of dates, money and triggers.
 
 use super::{ServedTables, on_both_paths};
-use crate::support::{Backend, Postgres, Session, gateway::Program};
+use crate::support::{Backend, gateway::Program};
 
 on_both_paths! {
     defaults_use_the_zone_of_the_database_and_responses_use_utc
@@ -33,47 +33,6 @@ async fn defaults_use_the_zone_of_the_database_and_responses_use_utc(triggers: &
             .text("select extract(epoch from at)::int8 from event")
             .await,
         "1798412400"
-    );
-}
-
-#[tokio::test]
-async fn time_zone_of_the_server_needs_the_flag() {
-    let server = Postgres::builder()
-        .set("timezone", "Europe/Berlin")
-        .set("log_timezone", "Europe/Berlin");
-    let server = server.start().await;
-    Session::open(&server.url()).await.must(EVENTS).await;
-    let program = Program::new();
-    let serve = format!(
-        "serve --migrate --listen 127.0.0.1:0 --store {} --table event:fence=a",
-        server.url()
-    );
-    for (flags, zone) in [
-        ("", "UTC"),
-        (" --time-zone Europe/Berlin --date-style DMY", "Europe/Berlin"),
-    ] {
-        let line = format!("{serve}{flags}");
-        let (_process, client) = program
-            .serve(program.command(&line.split(' ').collect::<Vec<_>>()))
-            .await;
-        let requests = r#"
-            POST a/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
-            POST a/tables/event | token: $t | prefer: return=representation | {"at": "now", "due": "03/04/2026"}
-            -> 201 | {"zone": "$zone", "due": "$due"}
-            DELETE a/lease | token: $t -> 204
-        "#;
-        let due = if flags.is_empty() {
-            "2026-03-04"
-        } else {
-            "2026-04-03"
-        };
-        client.exchange([("zone", zone), ("due", due)], requests).await;
-    }
-    let wrong = program.run_line(&format!("{serve} --time-zone Europe/Nowhere"));
-    assert!(
-        wrong.code != Some(0) && wrong.err.contains("Europe/Nowhere"),
-        "{}",
-        wrong.err
     );
 }
 

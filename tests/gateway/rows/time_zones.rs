@@ -1,112 +1,95 @@
-//! A server whose time zone is only in `postgresql.conf`, where the gateway cannot read it.
+//! The gateway has the time zone and the date style that psql gets from the server.
 
-use std::sync::Arc;
-
-use fencegate::internal::gateway::Config;
-
-use super::serve;
-use crate::support::{Postgres, Session, gateway::Program};
+use crate::support::{PgBouncer, Postgres, Proxy, Session, gateway::Program};
 
 const SCHEMA: &str = "
-    create domain today as date default current_date;
-    create table stamped (id int primary key, at timestamp default current_timestamp);
-    create table dated (id int primary key, day today);
-    create table timed (id int primary key, at time default localtime);
-    create table audited (id int primary key);
-    create function pass() returns trigger language plpgsql as 'begin return new; end';
-    create trigger pass before insert on audited for each row execute function pass();
-    create function one() returns int return 1;
+    create table visit (id serial primary key, due date, zone text default current_setting('timezone'));
+    create view daily as select 1 as id, timestamptz '2026-12-31 20:00Z'::date as day";
 
-    create table absolute (id int primary key, parent int references absolute, due date,
-                           at timestamptz default now(), until date default 'infinity',
-                           in_utc timestamp default (now() at time zone 'utc'),
-                           rounded timestamp(3) default (current_timestamp at time zone 'utc'),
-                           tomorrow date default (clock_timestamp() at time zone 'utc' + interval '1 day'));
-    select fencegate.protect('absolute', fence => 'a');
-    create table keyless (id int, at timestamp default now());";
-
-async fn server_in(zone: &str) -> (Postgres, Session) {
-    let server = Postgres::builder().migrated();
-    let server = server
-        .set("timezone", zone)
-        .set("log_timezone", zone)
-        .start()
-        .await;
+/// The settings are where Amazon RDS and Docker put them, and the log stays in UTC.
+async fn server_in_tokyo() -> (Postgres, Session) {
+    let server = Postgres::builder().migrated().set("log_timezone", "UTC");
+    let server = server.set("timezone", "Asia/Tokyo").set("datestyle", "ISO, DMY");
+    let server = server.start().await;
     let mut sql = Session::open(&server.url()).await;
     sql.must(SCHEMA).await;
     (server, sql)
 }
 
-fn serve_line(server: &Postgres, flags: &str) -> String {
-    format!("serve --listen 127.0.0.1:0 --store {} {flags}", server.url())
+fn serve_line(store: &str, flags: &str) -> String {
+    format!("serve --listen 127.0.0.1:0 --store {store} --table visit:fence=a,daily:key=id:fence=a{flags}")
 }
 
-async fn assert_starts(server: &Postgres, flags: &str) {
-    let (program, line) = (Program::new(), serve_line(server, flags));
+/// `expected` has the zone of a default, the date `04.03.2026`, and the day of the view.
+async fn assert_local_times(store: &str, flags: &str, [zone, due, day]: [&str; 3]) {
+    let (program, line) = (Program::new(), serve_line(store, flags));
     let command = program.command(&line.split(' ').collect::<Vec<_>>());
-    let (process, _) = program.serve(command).await;
-    assert!(!process.log().contains("--time-zone"), "{}", process.log());
-}
-
-#[tokio::test]
-async fn gateway_starts_only_if_nothing_depends_on_the_unknown_zone() {
-    let (server, mut sql) = server_in("Asia/Tokyo").await;
-    let local = "--table stamped:fence=a,dated:fence=a,timed:fence=a,audited:fence=a --function one:fence=a";
-    let error = Program::new()
-        .run_line(&serve_line(&server, local))
-        .ends_with(1)
-        .err;
-    for name in ["stamped", "dated", "timed", "audited", "one"] {
-        let line = error
-            .lines()
-            .find(|line| line.contains(&format!("{name} cannot be served")));
-        assert!(
-            line.is_some_and(|line| line.ends_with("--time-zone Asia/Tokyo")),
-            "{name}: {error}"
-        );
-    }
-    assert_starts(&server, "--table absolute,keyless:key=id:fence=a").await;
-    assert_starts(&server, &format!("{local} --time-zone UTC")).await;
-    sql.must("alter database postgres set timezone = 'Asia/Tokyo'")
-        .await;
-    assert_starts(&server, local).await;
-}
-
-/// This gateway has not checked its tables at the start, like one whose database was down.
-#[tokio::test]
-async fn running_gateway_refuses_only_the_writes_that_depend_on_the_zone() {
-    let (server, mut sql) = server_in("Asia/Tokyo").await;
-    let mut config = Config::default();
-    config.functions = vec![Arc::new("one:fence=a".parse().unwrap())];
-    let client = serve(&server.url(), &["stamped:fence=a", "absolute"], config).await;
+    let (_process, client) = program.serve(command).await;
     let requests = r#"
         POST a/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
-        POST a/tables/stamped | token: $t | ({"id": 1}|[{"id": 1}])
-        POST a/functions/one | token: $t -> 503 not-ready
-        GET a/tables/stamped -> 200 | = []
-        POST a/tables/absolute | token: $t | {"id": 1} -> 201
+        POST a/tables/visit | token: $t | prefer: return=representation | {"due": "04.03.2026"}
+        -> 201 | {"zone": "$zone", "due": "$due"}
+        GET a/tables/daily/1 -> 200 | {"day": "$day"}
+        DELETE a/lease | token: $t -> 204
     "#;
-    client.exchange([], requests).await;
-    assert_eq!(sql.text("select count(*) from stamped").await, "0");
+    let variables = [("zone", zone), ("due", due), ("day", day)];
+    client.exchange(variables, requests).await;
+}
+
+const IN_TOKYO: [&str; 3] = ["Asia/Tokyo", "2026-03-04", "2027-01-01"];
+
+#[tokio::test]
+async fn settings_of_the_server_apply_unless_a_flag_overrides_them() {
+    let (server, _) = server_in_tokyo().await;
+    let url = server.url();
+    assert_local_times(&url, "", IN_TOKYO).await;
+    assert_local_times(&url, " --time-zone UTC", ["UTC", "2026-03-04", "2026-12-31"]).await;
+    assert_local_times(
+        &url,
+        " --date-style MDY",
+        ["Asia/Tokyo", "2026-04-03", "2027-01-01"],
+    )
+    .await;
+    let with_options = format!("{url}?options=-c%20timezone%3DAmerica/Lima");
+    assert_local_times(&with_options, "", ["America/Lima", "2026-03-04", "2026-12-31"]).await;
+
+    let wrong = Program::new().run_line(&serve_line(&url, " --time-zone Europe/Nowhere"));
+    assert!(wrong.ends_with(1).err.contains("Europe/Nowhere"));
+}
+
+/// The pooler's only session has had the settings of sqlx before.
+#[tokio::test]
+async fn settings_of_the_server_apply_behind_a_pooler() {
+    let (server, _) = server_in_tokyo().await;
+    let pooler = PgBouncer::start(&server, 1).await;
+    assert_local_times(&pooler.url(), "", IN_TOKYO).await;
 }
 
 #[tokio::test]
-async fn utc_is_known_by_its_times_and_not_by_its_name() {
-    let (mut server, _) = server_in("UTC").await;
-    // The last two are at UTC only in winter.
-    let zones = [
-        ("Etc/Greenwich", 201),
-        ("UTC0", 201),
-        ("Europe/London", 503),
-        ("WET", 503),
-    ];
-    for (id, (zone, status)) in zones.into_iter().enumerate() {
-        server.set("log_timezone", zone);
-        server.restart().await;
-        let client = serve(&server.url(), &["stamped:fence-column=id"], Config::default()).await;
-        let fence = id.to_string();
-        let token = client.acquire(&fence).await;
-        let request = client.request("POST", &format!("/v1/fences/{fence}/tables/stamped"));
-        request.token(&token).body("{}").await.expect(status);
-    }
+async fn settings_are_read_from_the_primary_of_several_servers() {
+    let (server, _) = server_in_tokyo().await;
+    let mut down = Proxy::start(format!("127.0.0.1:{}", server.port())).await;
+    down.refuse(true).await;
+    let url = server.url().replace('@', &format!("@{},", down.addr()));
+    assert_local_times(&url, "", IN_TOKYO).await;
+}
+
+#[tokio::test]
+async fn failure_of_only_that_login_names_the_flags() {
+    let (server, _) = server_in_tokyo().await;
+    let address = format!("127.0.0.1:{}", server.port());
+    let network = Proxy::start(&address).await;
+    network.cut_on_every_request(|bytes| {
+        String::from_utf8_lossy(bytes).contains("select pg_catalog.current_setting('timezone')")
+    });
+    let url = server.url().replace(&address, &network.addr().to_string());
+    let line = serve_line(&url, "");
+    // The proxy needs this thread.
+    let failed = tokio::task::spawn_blocking(move || Program::new().run_line(&line));
+    let error = failed.await.unwrap().ends_with(1).err;
+    assert!(
+        error.contains("Pass both --time-zone and --date-style"),
+        "{error}"
+    );
+    assert_local_times(&url, " --time-zone Asia/Tokyo --date-style DMY", IN_TOKYO).await;
 }

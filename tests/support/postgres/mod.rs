@@ -280,8 +280,8 @@ fn spawn(folder: &TempDir, port: &Port, settings: &[(String, String)]) -> Proces
     ];
     // In the data folder, which the test removes. A killed server leaves its files in /dev/shm.
     let tidy = [("dynamic_shared_memory_type", "mmap")];
-    // `initdb` takes the machine's zone. With any but UTC, a gateway would need --time-zone.
-    let zone = [("log_timezone", "UTC")];
+    // `initdb` takes the machine's zone.
+    let zone = [("timezone", "UTC")];
     for (name, value) in quick.into_iter().chain(tidy).chain(zone) {
         command.arg("-c").arg(format!("{name}={value}"));
     }

@@ -70,13 +70,12 @@ pub struct ServeCommand {
     function: Vec<Function>,
     /// Time zone of defaults, triggers and functions, such as Europe/Berlin
     ///
-    /// The default is the setting of the role or the database, or else UTC. Without such a setting, the
-    /// gateway may need this flag if the server's log is not in UTC.
+    /// The default is the zone that psql would have with the gateway's login.
     #[arg(long, value_name = "ZONE", env, hide_short_help = true)]
     time_zone: Option<String>,
     /// DateStyle of Postgres for rows and functions, such as "ISO, DMY"
     ///
-    /// The default is the setting of the role or the database, or else "ISO, MDY".
+    /// The default is the style that psql would have with the gateway's login.
     #[arg(long, value_name = "STYLE", env, hide_short_help = true)]
     date_style: Option<String>,
     #[command(flatten)]

@@ -8,6 +8,8 @@ mod checkout;
 mod connection_limit;
 mod login_errors;
 mod schema_check;
+#[cfg(feature = "store")]
+mod time_defaults;
 
 use std::{
     collections::HashSet,

@@ -30,10 +30,6 @@ pub(super) struct Types {
 #[derive(PartialEq, Deserialize)]
 pub(super) struct Locale {
     pub(super) time_settings: TimeSettings,
-    /// The server's probable time zone, if it is not UTC and no setting names one.
-    pub(super) suspected_time_zone: Option<String>,
-    /// Whether the session orders day and month as psql would.
-    knows_date_order: bool,
     /// Whether `lc_monetary` separates thousands by a point.
     point_groups_money: bool,
     /// Changes when the same constant may mean another value: with the date style, and the labels of enums.
@@ -125,11 +121,6 @@ impl Types {
         self.contains(oid, &[Shape::TimestampTz, Shape::TimeTz])
     }
 
-    /// Returns whether a moment has another value of this type in each time zone.
-    pub(super) fn is_local_time(&self, oid: TypeOid) -> bool {
-        self.contains(oid, &[Shape::Date, Shape::TimeTz]) || self.base(oid).name == "time without time zone"
-    }
-
     /// Returns whether a type, or a type that it is made of, has one of these shapes.
     fn contains(&self, oid: TypeOid, shapes: &[Shape]) -> bool {
         match &self.types[&oid].shape {
@@ -192,12 +183,6 @@ impl Types {
             _ if text.contains('\0') => "contains a NUL character, which Postgres cannot store: remove it",
             Shape::Date | Shape::TimestampTz if whole_digits(text) > Some(MAX_DATE_DIGITS) => {
                 "expects a date, not seconds since 1970: send ISO 8601, such as \"2026-12-27T09:30:00Z\""
-            }
-            Shape::Date | Shape::TimestampTz
-                if !self.locale.knows_date_order && begins_with_day_or_month(text) =>
-            {
-                "expects a date, and the order of day and month is ambiguous: send ISO 8601, such as \
-                 \"2026-12-27\", or start the gateway with --date-style"
             }
             Shape::Money
                 if self.locale.point_groups_money && text.contains('.') && whole_digits(text).is_some() =>
@@ -294,32 +279,18 @@ fn whole_digits(text: &str) -> Option<usize> {
     digits.all(|byte| byte.is_ascii_digit()).then_some(whole.len())
 }
 
-/// Returns whether a text begins like `03/04/2026`.
-fn begins_with_day_or_month(text: &str) -> bool {
-    let is_short_number =
-        |part: &str| (1..=2).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
-    let mut parts = text.split(['/', '.', '-']);
-    parts
-        .by_ref()
-        .take(2)
-        .filter(|part| is_short_number(part))
-        .count()
-        == 2
-        && parts.next().is_some()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
 
-    /// A server whose locale is German, and whose `DateStyle` is only in its configuration file.
+    /// A server whose locale is German.
     #[test]
     fn texts_that_depend_on_the_locale_are_rejected() {
         let of_shape = |shape| json!({"name": "", "operator_schema": "", "shape": shape});
         let locale = json!({"time_settings": {"time_zone": "", "date_style": ""}, "constants_hash": 0,
-                            "knows_date_order": false, "point_groups_money": true});
+                            "point_groups_money": true});
         let types = json!({"1": of_shape(json!("money")), "2": of_shape(json!("date")),
                            "3": of_shape(json!({"array": [1, ","]}))});
         let types = Types::new(from_value(types).unwrap(), from_value(locale).unwrap());
@@ -331,8 +302,8 @@ mod tests {
             ),
             (
                 2,
-                &["2026-03-04", "20260304", "4 Mar 2026", "today"],
-                &["03/04/2026", "3.4.26", "1798320101.5"],
+                &["2026-03-04", "20260304", "03/04/2026", "4 Mar 2026", "today"],
+                &["1798320101.5"],
             ),
         ] {
             assert!(

@@ -21,6 +21,13 @@ impl Catalog {
         // Before any query, because the gateway also starts while the database is down.
         let writable = tables.iter().filter(|table| table.key.is_none());
         let _ = self.writable.set(writable.cloned().collect());
+        if !tables.is_empty() || !functions.is_empty() {
+            match self.time_settings().await {
+                Ok(_) => {}
+                Err(StoreError::Row(error)) => return Ok(vec![error.into()]),
+                Err(error) => return Err(error),
+            }
+        }
         let schema_grants = self.missing_schema_grants(tables).await?;
 
         let mut findings = Vec::new();
@@ -41,7 +48,6 @@ impl Catalog {
                         TableFence::Fixed(fence) => fence.as_str().to_owned(),
                         TableFence::Column(source) => source.prefix.clone(),
                     });
-                    findings.extend(definition.require_time_zone(table).err().map(ServedFinding::from));
                 }
                 Err(StoreError::Row(error)) => findings.push(error.into()),
                 Err(error) => return Err(error),
@@ -55,12 +61,6 @@ impl Catalog {
             match self.function(function, Duration::ZERO).await {
                 Ok(definition) => {
                     findings.extend(self.check_function_privileges(function, &definition).await?);
-                    findings.extend(
-                        definition
-                            .require_time_zone(function)
-                            .err()
-                            .map(ServedFinding::from),
-                    );
                 }
                 Err(StoreError::Row(error)) => findings.push(error.into()),
                 Err(error) => return Err(error),

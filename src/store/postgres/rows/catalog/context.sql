@@ -1,5 +1,5 @@
 -- Ends the query of table.sql or function.sql. Adds the types of `root_type` with those that they are made
--- of, and the settings that psql would have. $2 and $3 are the operator's time zone and date style.
+-- of, and the settings that psql would have. $2 and $3 are the time zone and the date style.
 , used_type (oid) as (
     select oid from root_type
      union
@@ -7,15 +7,6 @@
                   || array(select a.atttypid from pg_attribute a where a.attrelid = t.typrelid and a.attnum > 0)
                   || array(select r.rngsubtype from pg_range r where t.oid in (r.rngtypid, r.rngmultitypid)))
       from used_type join pg_type t on t.oid = used_type.oid
-), setting as (
-    select distinct on (1) lower(split_part(entry, '=', 1)) as name, substr(entry, strpos(entry, '=') + 1) as value
-      from pg_db_role_setting s, unnest(s.setconfig) entry
-     where s.setrole in (0, (select oid from pg_roles where rolname = session_user))
-       and s.setdatabase in (0, (select oid from pg_database where datname = current_database()))
-     order by 1, s.setrole desc, s.setdatabase desc
-), chosen as (
-    select coalesce($2, (select value from setting where name = 'timezone')) as time_zone,
-           coalesce($3, (select value from setting where name = 'datestyle')) as date_style
 )
 select (select json_agg(json) from description) as descriptions,
        (select coalesce(json_object_agg(t.oid, json_build_object(
@@ -54,21 +45,10 @@ select (select json_agg(json) from description) as descriptions,
        json_build_object(
            -- `set_config` rejects a wrong value.
            'time_settings', json_build_object(
-               'time_zone', quote_literal(set_config('timezone', coalesce(time_zone, 'UTC'), true)),
-               'date_style', quote_literal(set_config('datestyle', coalesce(date_style, 'ISO, MDY'), true))),
-           -- initdb takes the server's own date style from this locale.
-           'knows_date_order', date_style is not null or current_setting('lc_time') ~ '^(C|POSIX|en_US)\M',
-           'constants_hash', hashtextextended(concat(date_style, array(
+               'time_zone', quote_literal(set_config('timezone', $2, true)),
+               'date_style', quote_literal(set_config('datestyle', $3, true))),
+           'constants_hash', hashtextextended(concat($3, array(
                select (e.oid, e.enumlabel) from pg_enum e
                 where e.enumtypid = any (array(select oid from used_type)) order by e.oid)), 0),
-           'point_groups_money', 1000::money::text like '%1.000%',
-           -- The login overrides the server's own time zone, but initdb gives the log the same one. UTC has
-           -- many names, so compare the times of a year. `timezone` would read WET as an abbreviation.
-           'suspected_time_zone', (
-               select zone from current_setting('log_timezone') zone
-                where time_zone is null
-                  and (zone = 'WET' or exists (
-                           select from generate_series(0, 11) month, make_interval(months => month) later
-                            where timezone(zone, now() + later) <> timezone('UTC', now() + later))))
+           'point_groups_money', 1000::money::text like '%1.000%'
        ) as locale
-  from chosen

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::{internal_object, unknown_time_zone};
+use super::internal_object;
 use crate::store::{
     FenceSource, Function, FunctionFence, RowError, ServedOutline,
     postgres::rows::{
@@ -115,14 +115,6 @@ impl FunctionDefinition {
             setting_names: found.setting_names,
             types,
         })
-    }
-
-    /// Fails if a call could compute another local time than it does in psql.
-    pub(super) fn require_time_zone(&self, function: &Function) -> Result<(), RowError> {
-        match &self.types.locale.suspected_time_zone {
-            Some(zone) => Err(function.unusable(&unknown_time_zone("it", zone))),
-            None => Ok(()),
-        }
     }
 
     pub(super) fn outline(&self) -> ServedOutline {

@@ -5,6 +5,7 @@ mod column_types;
 mod fragments;
 mod function;
 mod table;
+mod time_settings;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,7 +18,7 @@ use serde::de::DeserializeOwned;
 use sqlx::{Row, types::Json};
 use tokio::time::Instant;
 
-use self::column_types::ColumnTypes;
+use self::{column_types::ColumnTypes, time_settings::TimeSettingsSource};
 pub(super) use self::{
     function::{FunctionDefinition, Returns},
     table::{Column, TableDefinition, UniqueIndex, UniqueIndexKind},
@@ -26,10 +27,9 @@ use super::types::Types;
 use crate::{
     database::postgres as database,
     store::{
-        Function, RowError, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, Table,
+        Function, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, Table,
         postgres::request::request_session::TimeSettings,
     },
-    text::shell_word,
 };
 
 /// How long a definition is used before it is read again.
@@ -82,17 +82,6 @@ impl Definitions {
         !table.has_late_effects && !table.has_citus && table.setting_names.is_none()
     }
 
-    /// Fails if a write or a call depends on the time zone, and psql probably has another one.
-    pub(in crate::store::postgres) fn require_time_zone(
-        &self,
-        served: &[Served<'_>],
-    ) -> Result<(), RowError> {
-        served.iter().try_for_each(|served| match *served {
-            Served::Table(table) => self.table(table).require_time_zone(table),
-            Served::Function(function) => self.function(function).require_time_zone(function),
-        })
-    }
-
     /// Returns the session's time zone and date style, or `None` if the request uses no table and no
     /// function.
     pub(in crate::store::postgres) fn time_settings(&self) -> Option<&TimeSettings> {
@@ -104,7 +93,7 @@ impl Definitions {
 
 pub(in crate::store::postgres) struct Catalog {
     pool: database::PrimaryPool,
-    settings: OnceLock<SessionSettings>,
+    time_settings: TimeSettingsSource,
     /// The tables that are served for writing. No two of them may share rows.
     writable: OnceLock<Vec<Arc<Table>>>,
     tables: Cache<TableDefinition>,
@@ -116,7 +105,7 @@ impl Catalog {
     pub(in crate::store::postgres) fn new(pool: database::PrimaryPool) -> Self {
         Self {
             pool,
-            settings: OnceLock::new(),
+            time_settings: TimeSettingsSource::default(),
             writable: OnceLock::new(),
             tables: Cache(Mutex::default()),
             functions: Cache(Mutex::default()),
@@ -125,7 +114,7 @@ impl Catalog {
     }
 
     pub(in crate::store::postgres) fn set_session_settings(&self, settings: SessionSettings) {
-        let _ = self.settings.set(settings);
+        let _ = self.time_settings.flags.set(settings);
     }
 
     /// Returns the definitions, from the cache if they are younger than [`DEFINITION_TTL`].
@@ -198,7 +187,8 @@ impl Catalog {
         let others = self.writable.get().into_iter().flatten();
         let others = others.filter(|other| other.name != table.name);
         let others: Vec<_> = others.map(|other| other.sql_name.as_str()).collect();
-        let query = || self.query(TABLE_QUERY, &table.sql_name).bind(&others);
+        let settings = self.time_settings().await?;
+        let query = || query(TABLE_QUERY, &table.sql_name, settings).bind(&others);
         let described = self.describe(query).await;
         let definition = described.and_then(|(found, types)| Ok(TableDefinition::new(table, found, types)?));
         if let Ok(definition) = &definition {
@@ -215,18 +205,15 @@ impl Catalog {
         if let Some(definition) = self.functions.get(&function.name, max_age) {
             return Ok(definition);
         }
-        let described = Box::pin(self.describe(|| self.query(FUNCTION_QUERY, &function.sql_name))).await;
+        let settings = self.time_settings().await?;
+        let described = Box::pin(self.describe(|| query(FUNCTION_QUERY, &function.sql_name, settings))).await;
         let definition =
             described.and_then(|(found, types)| Ok(FunctionDefinition::new(function, found, types)?));
         self.functions.replace(&function.name, definition)
     }
 
-    fn query(&self, query: &'static str, name: &str) -> database::PgQuery<'static> {
-        let settings = self.settings.get().cloned().unwrap_or_default();
-        sqlx::query(query)
-            .bind(name)
-            .bind(settings.time_zone)
-            .bind(settings.date_style)
+    async fn time_settings(&self) -> Result<&SessionSettings, StoreError> {
+        self.time_settings.get(&self.pool).await
     }
 
     /// Returns the descriptions of all objects that the query finds, and their types.
@@ -242,6 +229,13 @@ impl Catalog {
     }
 }
 
+fn query(query: &'static str, name: &str, settings: &SessionSettings) -> database::PgQuery<'static> {
+    sqlx::query(query)
+        .bind(name)
+        .bind(&settings.time_zone)
+        .bind(&settings.date_style)
+}
+
 /// Returns the message for a table or a function that cannot be served, because it is in the schema of
 /// fencegate or of Postgres. `object` is its kind and name, such as `table invoice`.
 fn internal_object(object: &str) -> String {
@@ -249,16 +243,6 @@ fn internal_object(object: &str) -> String {
         "it belongs to fencegate or to Postgres, or is in their schema. If it is yours, move it with `alter {object} \
          set schema public`. A role named fencegate creates everything in fencegate's schema, until you run \
          `alter role fencegate set search_path = public`"
-    )
-}
-
-/// Returns the message for SQL of the user's that would run in UTC, although the server's log is in `zone`.
-/// The gateway does not adopt that zone, because the server's sessions may have another one.
-fn unknown_time_zone(subject: &str, zone: &str) -> String {
-    format!(
-        "{subject} would run in UTC, but the server writes its log in {zone}, so psql may store other times. \
-         Start the gateway with the zone that `show timezone` prints in psql, such as --time-zone {}",
-        shell_word(zone)
     )
 }
 

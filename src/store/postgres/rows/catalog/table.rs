@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::{
     fragments::{ColumnFragments, TableFragments},
-    internal_object, unknown_time_zone,
+    internal_object,
 };
 use crate::{
     store::{
@@ -40,7 +40,6 @@ pub(super) struct RelationDescription {
     has_citus: bool,
     has_late_effects: bool,
     has_side_effects: bool,
-    has_user_triggers: bool,
     setting_names: Option<String>,
     has_children: bool,
     relations: usize,
@@ -79,7 +78,6 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     /// Whether the role may read at least one column. Writes need that, too, because they return the key.
     pub may_select: bool,
     pub sql: TableFragments,
-    has_user_triggers: bool,
 }
 
 #[derive(PartialEq, Deserialize)]
@@ -125,8 +123,6 @@ pub(in crate::store::postgres::rows) struct Column {
     #[serde(skip)]
     pub sql: ColumnFragments,
     has_default: bool,
-    /// Whether its default may depend on the session's settings.
-    has_variable_default: bool,
     can_name_fence: bool,
 }
 
@@ -201,7 +197,6 @@ impl TableDefinition {
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
             has_side_effects: relation.has_side_effects,
-            has_user_triggers: relation.has_user_triggers,
             setting_names: relation.setting_names,
             has_children: relation.has_children,
             relations: relation.relations,
@@ -209,28 +204,6 @@ impl TableDefinition {
             has_citus: relation.has_citus,
             has_row_security: relation.has_row_security,
         })
-    }
-
-    /// Fails if a write could store another local time than it does in psql.
-    pub(super) fn require_time_zone(&self, table: &Table) -> Result<(), RowError> {
-        let Some(zone) = self
-            .types
-            .locale
-            .suspected_time_zone
-            .as_ref()
-            .filter(|_| self.is_writable)
-        else {
-            return Ok(());
-        };
-        let mut columns = self.columns.iter();
-        let local_default = columns
-            .find(|(_, column)| column.has_variable_default && self.types.is_local_time(column.type_oid));
-        let subject = match local_default {
-            Some((name, _)) => format!("the default of its column {name:?}"),
-            None if self.has_user_triggers => "its triggers".to_owned(),
-            None => return Ok(()),
-        };
-        Err(table.unusable(&unknown_time_zone(&subject, zone)))
     }
 
     /// The name of the column that names the fence of each row.
