@@ -89,12 +89,8 @@ impl ClientsFile {
     fn add(&mut self, name: &str, client: ClientToml) -> Result<(), String> {
         let principal = Principal::new(name, client.rights).map_err(|error| error.to_string())?;
         for key in client.keys {
-            insert_unique(
-                &mut self.keys,
-                key.id,
-                (key, principal.clone()),
-                "the id of a key",
-            )?;
+            let with_key = principal.with_key(key.id);
+            insert_unique(&mut self.keys, key.id, (key, with_key), "the id of a key")?;
         }
         for certificate in client.certificates {
             insert_unique(

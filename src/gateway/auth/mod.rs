@@ -42,6 +42,7 @@ use super::{
 use credential_cache::CredentialCache;
 use jwt::JwtVerifier;
 
+pub(super) use api_key::ApiKeyId;
 pub use api_key::{ApiKey, HashedKey};
 pub(super) use authenticated_client::AuthenticatedClient;
 pub(super) use clients_reload::ClientsReload;

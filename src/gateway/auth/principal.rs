@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{extract::FromRequestParts, http::request::Parts};
 
-use super::{AuthenticatedClient, Right, Rights};
+use super::{ApiKeyId, AuthenticatedClient, Right, Rights};
 use crate::{
     gateway::{
         extract::PathFence,
@@ -21,9 +21,11 @@ const MAX_CLIENT_NAME_LENGTH: usize = 200;
 #[derive(Clone)]
 pub struct Principal(Arc<PrincipalData>);
 
+#[derive(Clone)]
 struct PrincipalData {
     name: Box<str>,
     rights: Rights,
+    key_id: Option<ApiKeyId>,
 }
 
 /// Checks the name of a client, in the clients file or in a JWT. The error's message states the rule.
@@ -51,6 +53,7 @@ impl Principal {
         Ok(Self(Arc::new(PrincipalData {
             name: name.into(),
             rights,
+            key_id: None,
         })))
     }
 
@@ -59,11 +62,25 @@ impl Principal {
         Self(Arc::new(PrincipalData {
             name: ANONYMOUS_NAME.into(),
             rights,
+            key_id: None,
         }))
     }
 
     pub fn name(&self) -> &str {
         &self.0.name
+    }
+
+    /// Returns this client as it is known by one of its API keys.
+    pub(super) fn with_key(&self, id: ApiKeyId) -> Self {
+        Self(Arc::new(PrincipalData {
+            key_id: Some(id),
+            ..PrincipalData::clone(&self.0)
+        }))
+    }
+
+    /// Returns the id of the API key that the client has presented, if it has presented one.
+    pub(in crate::gateway) fn key_id(&self) -> Option<ApiKeyId> {
+        self.0.key_id
     }
 
     pub fn is_anonymous(&self) -> bool {

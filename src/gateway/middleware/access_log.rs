@@ -5,9 +5,11 @@
 //!
 //! Errors are always logged, but successful requests are sampled. Beyond
 //! [`Config::log_lines`](crate::gateway::Config) a second, one in [`SAMPLE_INTERVAL`] is logged, together
-//! with the number of skipped lines.
+//! with the number of skipped lines. Each API key in use still gets a line every [`KEY_INTERVAL`], or an
+//! operator could take a rare client's key for an unused one.
 
 use std::{
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,18 +22,27 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::{
-    gateway::{api::is_probe, auth::Principal, extract::path, metrics::Metrics, problem::ApiError},
+    gateway::{
+        api::is_probe,
+        auth::{ApiKeyId, Principal},
+        extract::path,
+        metrics::Metrics,
+        problem::ApiError,
+    },
     name::FenceName,
 };
 
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const MAX_REQUEST_ID_LENGTH: usize = 128;
 const SAMPLE_INTERVAL: u64 = 100;
+const KEY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Logs and counts the requests of a gateway.
 pub(in crate::gateway) struct AccessLog {
     metrics: Arc<Metrics>,
     sampler: LogSampler,
+    /// When each API key was last exempted from sampling.
+    keys_logged_at: Mutex<HashMap<ApiKeyId, Instant>>,
 }
 
 impl AccessLog {
@@ -40,7 +51,18 @@ impl AccessLog {
         Arc::new(Self {
             metrics,
             sampler: LogSampler::new(max_lines, SAMPLE_INTERVAL),
+            keys_logged_at: Mutex::default(),
         })
+    }
+
+    /// Returns `true` for the first request with this key in each [`KEY_INTERVAL`].
+    fn is_key_due(&self, id: ApiKeyId) -> bool {
+        let mut logged_at = self.keys_logged_at.lock();
+        let is_due = logged_at.get(&id).is_none_or(|at| at.elapsed() >= KEY_INTERVAL);
+        if is_due {
+            logged_at.insert(id, Instant::now());
+        }
+        is_due
     }
 
     pub(super) fn begin(self: &Arc<Self>, request: &Request, trace_id: Option<String>) -> AccessLogEntry {
@@ -109,7 +131,9 @@ impl AccessLogEntry {
         }
         let is_probe = is_probe(self.route());
         let mut left_out = None;
-        if status.is_some_and(|status| status < 400) && !is_probe {
+        let key_id = self.client.as_ref().and_then(Principal::key_id);
+        let is_sampled = status.is_some_and(|status| status < 400) && !is_probe;
+        if is_sampled && !key_id.is_some_and(|id| self.log.is_key_due(id)) {
             match self.log.sampler.next() {
                 Some(lines) => left_out = Some(lines).filter(|lines| *lines > 0),
                 None => return metrics.log_lines_left_out.increment(1),
@@ -126,6 +150,7 @@ impl AccessLogEntry {
                     trace_id = self.trace_id,
                     fence = self.fence(),
                     client = self.client.as_ref().map(Principal::name),
+                    key_id = key_id.map(tracing::field::display),
                     problem = error.map(|error| error.problem().name),
                     presented = error.and_then(ApiError::presented),
                     current = error.and_then(ApiError::current),

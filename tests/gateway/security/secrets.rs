@@ -1,5 +1,6 @@
 //! Secrets: none is logged, even at the most verbose level, and none is in events, rejections and metrics.
 
+use fencegate::internal::gateway::auth::ApiKey;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -184,4 +185,29 @@ async fn keys_and_filters_of_rows_are_never_logged() {
     client.exchange([("t", &token)], requests).await;
     process.terminate().await;
     assert_absent(["hunter2"], &[process.log()]);
+}
+
+#[tokio::test]
+async fn sampled_log_has_the_id_of_each_key_in_use() {
+    let program = Program::new();
+    let clients = ClientsFile::new([]);
+    let keys = [(); 3].map(|()| ApiKey::generate().unwrap());
+    let hashes = keys.each_ref().map(|key| key.hashed().to_string());
+    clients.append(&format!("[clients.worker]\nkeys = {hashes:?}\nrights = {{}}\n"));
+    let mut command = program.command(&SERVE_ARGUMENTS);
+    command.args(["--log-lines=1", "--clients"]).arg(clients.path());
+    let (mut process, client) = program.serve(command).await;
+    let [new, old, _unused] = &keys;
+    for key in [new, new, new, old, new] {
+        let client = client.with_credential(key.expose());
+        client.get("/v1/fences").await.expect(200);
+    }
+    process.terminate().await;
+
+    let log = process.log();
+    let ids = hashes.each_ref().map(|hash| hash.split_once(':').unwrap().0);
+    let is_logged = ids.map(|id| log.contains(&format!(r#""client":"worker","key_id":"{id}""#)));
+    assert_eq!(is_logged, [true, true, false], "{log}");
+    let secrets = keys.iter().map(|key| key.expose().rsplit_once('_').unwrap().1);
+    assert_absent(secrets, &[log]);
 }
