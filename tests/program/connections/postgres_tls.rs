@@ -10,7 +10,10 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::TempDir;
 
 use crate::{
-    support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, ports::Port, postgres},
+    support::{
+        Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
+        ports::Port, postgres,
+    },
     terminal::Terminal,
 };
 
@@ -181,5 +184,55 @@ async fn doctor_blames_an_unreadable_file_only_if_it_has_caused_the_failure() {
             &format!("fencegate doctor --store '{url}?{parameters}' >&2"),
         );
         assert!(report.contains(expected), "{url}?{parameters}: {report}");
+    }
+}
+
+/// `doctor` fails for a table if the login that reads the server's time zone fails. That login has another
+/// driver than the pool.
+#[tokio::test]
+async fn login_for_the_time_zone_has_the_credentials_and_the_certificates_of_the_pool() {
+    let folder = postgres::folder();
+    write_certificates(folder.path());
+    let path = |name: &str| folder.path().join(name);
+    std::fs::set_permissions(path("server.key"), Permissions::from_mode(0o600)).unwrap();
+    chown(
+        path("server.key"),
+        postgres::other_user().map(|(user, _)| user),
+        None,
+    )
+    .unwrap();
+    let rules = "host all postgres 127.0.0.1/32 trust
+                 hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca
+                 local all all scram-sha-256\n";
+    std::fs::write(path("hba"), rules).unwrap();
+    let server = Postgres::builder()
+        .migrated()
+        .durable()
+        .set("ssl", "on")
+        .set("ssl_ca_file", path("ca.pem").display())
+        .set("ssl_cert_file", path("server.pem").display())
+        .set("ssl_key_file", path("server.key").display())
+        .set("hba_file", path("hba").display())
+        .set("unix_socket_directories", folder.path().display())
+        .start()
+        .await;
+    let create = r#"create role "a/b" login superuser password 'p@ss %41';
+                    create table invoice (id int primary key)"#;
+    Session::open(&server.url()).await.must(create).await;
+
+    let mut terminal = Terminal::new();
+    terminal.set("PGPASSWORD", "p@ss %41");
+    let folder = folder.path().display();
+    let login = format!("user=a/b dbname=postgres port={}", server.port());
+    let client = format!("sslcert={folder}/client.pem sslkey={folder}/client.key");
+    for server in [
+        format!("host=127.0.0.1 sslmode=verify-full sslrootcert={folder}/ca.pem {client}"),
+        format!("host=db.invalid hostaddr=127.0.0.1 sslmode=require {client}"),
+        format!("host=127.0.0.1 sslmode=allow {client}"),
+        format!("host={folder}"),
+    ] {
+        let doctor = format!("fencegate doctor --store '{login} {server}' --table invoice:fence=f");
+        let report = terminal.run(&format!("{doctor} || test $? = 3"));
+        assert!(report.contains("functions can be served"), "{server}: {report}");
     }
 }
