@@ -231,13 +231,27 @@ impl Locks {
         self.queues.fences()
     }
 
-    /// Returns the error for a fence that another client holds or has reserved.
-    pub(super) async fn held_error(&self, fence: &FenceName) -> Error {
-        let holder = match &self.service {
-            Some(service) => timeout(HOLDER_LOOKUP_TIMEOUT, service.status(fence)).await,
-            None => timeout(HOLDER_LOOKUP_TIMEOUT, self.read_status(fence)).await,
+    /// Fails with [`Error::Held`] if a server shows a holder or a reservation, and with the server's own
+    /// error if it does not respond.
+    pub(super) async fn require_free(&self, fence: &FenceName) -> Result<(), Error> {
+        let status = match &self.service {
+            Some(service) => service.status(fence).await?,
+            None => self.read_status(fence).await?,
         };
-        let holder = holder.ok().and_then(Result::ok).and_then(|status| status.holder);
+        match self.held_by(fence, status.holder).await {
+            Error::Held { holder: None, .. } => Ok(()),
+            held => Err(held),
+        }
+    }
+
+    /// Returns the error for a fence that the database has just refused to grant.
+    pub(super) async fn held_error(&self, fence: &FenceName) -> Error {
+        let status = timeout(HOLDER_LOOKUP_TIMEOUT, self.read_status(fence)).await;
+        let holder = status.ok().and_then(Result::ok).and_then(|status| status.holder);
+        self.held_by(fence, holder).await
+    }
+
+    async fn held_by(&self, fence: &FenceName, holder: Option<LockHolder>) -> Error {
         let held = Error::Held {
             fence: fence.clone(),
             holder: holder.map(Box::new),

@@ -189,7 +189,8 @@ pub trait LockService: LockServiceAdmin {
 
     /// Acquires a lock, and waits up to `request.wait` while another client holds it. The local queue lets
     /// only one waiter for each fence call this at a time. Other calls can run alongside: a retry that
-    /// already holds the lock, the resumption of a lease, and the health check.
+    /// already holds the lock, the last attempt of a waiter whose time is up, the resumption of a lease, and
+    /// the health check.
     ///
     /// An acquisition calls this with a turn (see the module `admission`). The implementation must give the
     /// turn up while it waits for a holder, and take a new one before its next request.
@@ -250,9 +251,8 @@ pub trait LockService: LockServiceAdmin {
         let request = LockRequest::new(HEALTH_CHECK_FENCE.parse()?, owner, HEALTH_CHECK_TTL);
         match self.acquire(&request).await {
             Ok(_) => self.release(&request.fence, &owner).await.map(drop),
-            // A concurrent check holds the lock. With Redlock, a minority of the servers can also cause this
-            // error, so read the status, which needs a majority.
-            Err(Error::Held { .. }) => self.status(&request.fence).await.map(drop),
+            // A concurrent check holds the lock.
+            Err(Error::Held { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }

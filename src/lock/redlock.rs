@@ -27,14 +27,17 @@ use async_trait::async_trait;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{
-    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term, admission,
-    redis::{RedisLocks, StoredLock, finish_in_background, held_error},
+    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Poll, Server, Term, admission,
+    redis::{RedisLocks, StoredLock, finish_in_background},
     slow_servers::HEDGE_DELAY,
 };
 use crate::{
     background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName,
     server_url::UrlSource, token::LockOwner,
 };
+
+/// How often a request is repeated after its wait, while it is refused although no client has a majority.
+const SPLIT_VOTE_RETRIES: usize = 6;
 
 /// The lock service in several independent Redis servers. Clones share the connections.
 #[derive(Clone)]
@@ -244,9 +247,25 @@ impl LockService for Redlock {
             }
             Ok::<_, Error>(lock)
         };
-        match request.poll.until_acquired(request.wait, attempt).await? {
-            Some(lock) => Ok(lock),
-            None => Err(held_error(self, &request.fence).await),
+        if let Some(lock) = request.poll.until_acquired(request.wait, attempt).await? {
+            return Ok(lock);
+        }
+        // Clients that have split the votes all give their locks back. If they all reported a holder, each
+        // would skip its job.
+        let (mut retries, mut pauses) = (0, Poll::pauses());
+        loop {
+            let holder = self.status(&request.fence).await?.holder;
+            if holder.is_some() || retries == SPLIT_VOTE_RETRIES {
+                return Err(Error::Held {
+                    fence: request.fence.clone(),
+                    holder: holder.map(Box::new),
+                });
+            }
+            retries += 1;
+            request.poll.pause(pauses.next_pause()).await;
+            if let Some(lock) = attempt().await? {
+                return Ok(lock);
+            }
         }
     }
 

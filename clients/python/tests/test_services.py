@@ -136,3 +136,21 @@ def test_celery(url, fence, steal, sql):
 
     assert bill.delay("anna").get() == "done"
     assert runs == ["anna"] * 2
+
+
+def test_unanswered_request_of_another_thread_is_no_holder(url: str, fence: str) -> None:
+    proxy = Network(url)
+    locks = Client(proxy.url)
+
+    def lock(wait: float) -> None:
+        with locks.lock(fence, wait=wait):
+            pass
+
+    lock(0)
+    proxy.goes_silent_at = b"acquire"
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(lock, 60)
+        eventually(lambda: proxy.silent)
+        lock(0)
+        proxy.go_down(0)
+        first.result()

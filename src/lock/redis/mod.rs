@@ -338,7 +338,7 @@ fn from_pttl(ms: i64) -> Option<Duration> {
 }
 
 /// Returns [`Error::Held`], with the lock's current holder if it can be read.
-pub(super) async fn held_error(service: &dyn LockService, fence: &FenceName) -> Error {
+async fn held_error(service: &dyn LockService, fence: &FenceName) -> Error {
     let status = service.status(fence).await.unwrap_or_default();
     Error::Held {
         fence: fence.clone(),

@@ -276,3 +276,18 @@ pub async fn server_is_restarted(mut f: ProxiedLockService) {
     release(&f, &next).await;
     until_free(&f).await;
 }
+
+/// The second request finds the first one in the local queue, which proves no holder.
+pub async fn free_fence_is_not_held_while_the_server_is_silent(f: ProxiedLockService) {
+    f.proxy.pause();
+    let (locks, waiting) = (f.through.clone(), f.waiting(LONG_TTL));
+    let first = tokio::spawn(async move { locks.acquire_grant(&name(FENCE_NAME), waiting).await });
+    eventually(CONDITION_TIMEOUT, async || {
+        !f.through.locally_awaited_fences().is_empty()
+    })
+    .await;
+    let fence = name(FENCE_NAME);
+    let second = f.through.acquire_grant(&fence, AcquireOptions::default()).await;
+    assert_no_answer(&second.unwrap_err());
+    first.abort();
+}

@@ -107,6 +107,7 @@ fault_injection! {
         reply_to_a_request_is_lost
         acquisition_is_dropped_while_the_server_is_silent
         acquisition_is_dropped_while_the_server_is_unreachable
+        free_fence_is_not_held_while_the_server_is_silent
         server_is_silent_for_five_seconds
         expired_lease_behind_a_silent_network_is_not_renewed
         server_is_restarted

@@ -502,7 +502,7 @@ async fn lock_that_expired_before_the_exchange_gives_no_lease() {
             .acquire_grant(&name("f"), expiring())
             .await
             .unwrap_err();
-        assert!(matches!(error, Error::Held { .. }), "{error}");
+        assert!(matches!(error, Error::LockServiceUnavailable { .. }), "{error}");
         assert_eq!(service.count(LockCall::Acquire), service.count(LockCall::Release));
     }
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use fencegate::internal::lock::{LockService, LockServiceAdmin};
+use redis::AsyncCommands;
 
 use super::{
     CONDITION_TIMEOUT, acquire_and_release, assert_held, assert_lost, assert_unavailable, durable, has_lock,
@@ -171,4 +172,26 @@ async fn contenders_take_turns() {
     for contender in contenders.collect::<Vec<_>>() {
         contender.await.unwrap();
     }
+}
+
+/// With one server down, two clients can each get one vote. Neither is a holder.
+#[tokio::test]
+async fn vote_that_another_client_gives_back_is_no_holder() {
+    let mut servers = durable(3).await;
+    let locks = locks(&servers);
+    acquire_and_release(&locks).await;
+    servers[2].kill9();
+    let mut first = servers[0].connect().await;
+    let () = first.pset_ex("fencegate/locks/split", "other", 50).await.unwrap();
+    locks.acquire(&request("split")).await.unwrap();
+}
+
+#[tokio::test]
+async fn lock_on_the_last_server_is_no_holder() {
+    let mut servers = durable(3).await;
+    let mut first = servers[0].connect().await;
+    let () = first.set("fencegate/locks/a", "left behind").await.unwrap();
+    servers[1].kill9();
+    servers[2].kill9();
+    assert_unavailable(locks(&servers).acquire(&request("a")).await);
 }

@@ -272,13 +272,13 @@ class Acquisition:
         except LockHeld:
             if self.is_cancelled:
                 raise
-            if self.options.limit:  # There may be a slot for each thread that asks.
-                return self._service.acquire(self)
-            raise self._service.lock_held(self) from None
+            turn = None
+        # Without a turn, ask once anyway. The other thread may be waiting for a server that is down.
         try:
             return self._service.acquire(self)
         finally:
-            turn.release()
+            if turn:
+                turn.release()
 
     def _ask_for_job(self) -> OwnGrant:
         try:

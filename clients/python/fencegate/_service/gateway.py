@@ -23,7 +23,6 @@ from .._threads import PerProcess, clock
 from .acquisition import Acquisition
 from .database import Database
 from .holder import Holder, holder_in_status
-from .postgres import describe_holder
 from .renewer import MAX_CONCURRENT_RENEWALS, renewal_timeout
 from .rows import LEASE_IS_OVER, NEEDS_RENEWAL, RowExchange
 from .service import LONGEST_SILENCE, LockService, OwnGrant
@@ -132,9 +131,6 @@ class Gateway(LockService):
         if answer.status != 200:
             raise answer.error()
         return holder_in_status(answer.body)
-
-    def lock_held(self, acquisition: Acquisition) -> LockHeld:
-        return describe_holder(self.database, acquisition) if self.database else acquisition.lock_held()
 
     def request_rows(self, lease: Lease, request: RowRequest) -> RowResponse:
         try:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._connection.connection import REQUEST_TIMEOUT
-from .._lease.errors import LockHeld
 from .._lease.grant import Grant, State, Term
 from .._lease.lease import Lease, without_gateway
 from .._lease.row_request import RowRequest, RowResponse
@@ -168,10 +167,6 @@ class LockService(ABC):
     @abstractmethod
     def is_current(self, fence: str, token: str) -> bool:
         """Whether the token may write, now or after its next renewal."""
-
-    def lock_held(self, acquisition: Acquisition) -> LockHeld:
-        """Returns the error for a wait that is over. It names the holder, if the service can tell."""
-        return acquisition.lock_held()
 
     @abstractmethod
     def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:

@@ -112,12 +112,12 @@ export class PostgresLeases implements LeaseProvider {
         if (wait === 0) {
           // A call that only tries is spared the further query.
           throw waiter.isPatient || answer?.isExternal
-            ? await this.lockHeld(request)
+            ? await this.#lockHeld(request)
             : new LockHeld(request.names)
         }
         if (answer?.isExternal && !hasWarned) {
           hasWarned = true
-          warn(`waiting, because ${(await this.lockHeld(request)).message}`)
+          warn(`waiting, because ${(await this.#lockHeld(request)).message}`)
         }
         if (now() - requestedAt < BLOCKED_REQUEST_TIME) {
           unsubscribe ??= this.#listener.subscribe(nonce, () => waiter.wake())
@@ -140,7 +140,7 @@ export class PostgresLeases implements LeaseProvider {
   }
 
   /** Returns the error for the end of a wait. It names the holders, if Postgres tells in time. */
-  async lockHeld({ names, limit }: LeaseRequest): Promise<LockHeld> {
+  async #lockHeld({ names, limit }: LeaseRequest): Promise<LockHeld> {
     const slots = Array.from({ length: limit ?? 0 }, (_, place) => `${names.join()}.slot-${place + 1}`)
     const values = [arrayOf(limit ? slots : names)]
     const reply = this.#connections.query({
