@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 106;
+    revision constant int := 107;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -181,6 +181,7 @@ as $$
         ('begin_run', 'fence,token,scheduled_for,backfill,exactly_once'),
         ('begin_run_v2', 'fence,token,scheduled_for,backfill'),
         ('broken_protections', ''),
+        ('cancel_delivery', 'fence,nonce,attempt'),
         ('check_concurrent_change', ''),
         ('check_concurrently_changed', 'relation'),
         ('check_login_hash', 'fence,hash,relation'),
@@ -202,6 +203,7 @@ as $$
         ('current_token', null),
         ('current_token_reserved', null),
         ('delete_idle_fences', 'idle'),
+        ('delivery_key', 'fence,nonce'),
         ('descendants', 'target'),
         ('done_for', 'fence'),
         ('drop_empty_column', 'titles,cells,index'),
@@ -271,6 +273,7 @@ as $$
         ('is_token', 'token'),
         ('is_token_list', 'tokens'),
         ('is_ttl', 'ttl'),
+        ('job_delivery', null),
         ('jobs', 'prefixes,names,search'),
         ('jobs_report', 'fence,max_jobs'),
         ('jobs_without_token', ''),
@@ -340,6 +343,7 @@ as $$
         ('recent_times', 'fence'),
         ('record', null),
         ('record_arrival', ''),
+        ('record_delivery', 'fence,nonce,attempt'),
         ('record_force_release', 'fence,number,forced_by,reason'),
         ('record_late_release', 'fence,hash,outcome,exit_code,job'),
         ('record_lease', 'ended,outcome,exit_code,job,successor'),
@@ -1347,6 +1351,21 @@ exception when dependent_objects_still_exist then
 end;
 $$;
 $file$)
+,(20270108000159, 'create job delivery',
+  '16732439425fb05b89abeba90c950d741f58b76fd7e4ca55476a64ec8cb340c7b1e97212d9d0929103fa884d95edd8b6', $file$
+-- A proxy sends one request for a job's lease to several gateways in turn, with the same nonce.
+create table if not exists fencegate.job_delivery (
+    -- The hash of the nonce and the fence.
+    request     bytea primary key,
+    -- The attempts that may have delivered the lease. Once it is empty, no attempt may deliver it.
+    attempts    uuid[] not null,
+    recorded_at timestamptz not null default now()
+);
+
+create index if not exists job_delivery_age on fencegate.job_delivery (recorded_at);
+
+comment on table fencegate.job_delivery is 'Whether a client behind a proxy may have got the lease of a job.';
+$file$)
 ,(20270108000160, 'hash waiter nonces',
   'aa5166c1261682ffcc92e1d32e3ece054cfc8204368bc45e506b54b175d1693eab68662e49f7cdb58e0af47c40df4728', $file$
 -- The table now stores hashes of the nonces, and those who wait during the upgrade keep their places. A
@@ -1379,7 +1398,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 106$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 107$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4024,6 +4043,43 @@ end;
 $$;
 $file$;
 
+-- sql/leases/cancel_delivery.sql
+execute $file$
+-- Records that an attempt has failed without delivering the lease of this nonce. If no other attempt may have
+-- delivered it either, returns the lease's token for its release, even if the lease has expired. From then
+-- on, fencegate.record_delivery rejects the nonce.
+create or replace function fencegate.cancel_delivery(fence text, nonce uuid, attempt uuid) returns text
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
+as $$
+declare
+    token text;
+    others uuid[];
+begin
+    perform fencegate.require_lease_privilege();
+    select fencegate.make_token(t.number, nonce, t.server_run) into token from fencegate.current_token t
+     where t.name = fence collate "C" and fencegate.is_granted_to(t, nonce);
+    if not found then
+        return null;
+    end if;
+    insert into fencegate.job_delivery as d (request, attempts)
+    values (fencegate.delivery_key(fence, nonce), '{}')
+        on conflict (request) do update set attempts = array_remove(d.attempts, attempt)
+    returning d.attempts into others;
+    perform fencegate.require_durable_commit();
+    return case when others = '{}' then token end;
+end;
+$$;
+$file$;
+
+-- sql/leases/delivery_key.sql
+execute $file$
+-- Returns the key of a request in fencegate.job_delivery. No token can be computed from it.
+create or replace function fencegate.delivery_key(fence text, nonce uuid) returns bytea
+    language sql stable parallel safe
+    return sha256('delivery'::bytea || uuid_send(nonce) || convert_to(fence, 'UTF8'));
+$file$;
+
 -- sql/leases/fence_nonce.sql
 execute $file$
 -- Returns the nonce for one fence of a request that names several. With the request's own nonce, two fences
@@ -4114,6 +4170,29 @@ create or replace function fencegate.lease_ttl(fence text) returns interval
 as $$
 begin
     return (select t.ttl from fencegate.current_token t where t.name = fence collate "C");
+end;
+$$;
+$file$;
+
+-- sql/leases/record_delivery.sql
+execute $file$
+-- Records that a gateway is about to deliver the lease of this nonce, so that no earlier attempt of the same
+-- request releases it. Returns false if it is too late for that. See src/gateway/job_delivery.rs.
+create or replace function fencegate.record_delivery(fence text, nonce uuid, attempt uuid) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
+as $$
+begin
+    perform fencegate.require_lease_privilege(), fencegate.require_durable_commit();
+    -- A gateway gives up on cancelling a delivery after half of this time.
+    delete from fencegate.job_delivery d
+     where d.request = any (array(select o.request from fencegate.job_delivery o
+                                   where o.recorded_at < now() - interval '24 hours'
+                                   limit 10 for update skip locked));
+    insert into fencegate.job_delivery as d (request, attempts)
+    values (fencegate.delivery_key(fence, nonce), array[attempt])
+        on conflict (request) do update set attempts = d.attempts || attempt where d.attempts <> '{}';
+    return found;
 end;
 $$;
 $file$;
@@ -9256,6 +9335,9 @@ to public;
 
 -- Only `fencegate doctor` calls this directly.
 grant execute on function fencegate.require_lease_privilege to public;
+
+-- Only the gateway calls these.
+grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;
 $file$;
 
 -- sql/protections/grants.sql

@@ -13,3 +13,6 @@ to public;
 
 -- Only `fencegate doctor` calls this directly.
 grant execute on function fencegate.require_lease_privilege to public;
+
+-- Only the gateway calls these.
+grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;

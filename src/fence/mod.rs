@@ -29,6 +29,7 @@ use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
 use serde::Serialize;
 use time::OffsetDateTime;
+use uuid::Uuid;
 
 pub use self::fenced_transaction::{Database, FencedTransaction, Isolation};
 pub use history::{Ending, ForceNote, Holding, Outcome, TroubledFence};
@@ -322,6 +323,25 @@ pub trait Fences: Jobs + FenceAdmin {
             Err(Error::Refused(_) | Error::LeaseLost) => Ok(None),
             confirmed => confirmed.map(|()| Some(token)),
         }
+    }
+
+    /// Records that one attempt of a proxy's request is about to deliver its lease to the client. Returns
+    /// `false` if the lease must not be delivered any more. Only Postgres keeps such records.
+    async fn record_delivery(&self, fence: &FenceName, nonce: &Nonce, attempt: Uuid) -> Result<bool, Error> {
+        let _ = (fence, nonce, attempt);
+        Ok(true)
+    }
+
+    /// Records that an attempt has not delivered its lease. Returns the lease's token if no other attempt has
+    /// delivered it, or ever will.
+    async fn cancel_delivery(
+        &self,
+        fence: &FenceName,
+        nonce: &Nonce,
+        attempt: Uuid,
+    ) -> Result<Option<Token>, Error> {
+        let _ = (fence, nonce, attempt);
+        Ok(None)
     }
 
     /// Grants a token to the holder of a lock in another service. Once the token is returned, no transaction

@@ -19,6 +19,7 @@ mod extract;
 mod fenced_requests;
 mod file_reload;
 mod gateway_url;
+mod job_delivery;
 mod metrics;
 mod middleware;
 mod openapi;
@@ -72,6 +73,8 @@ struct Gateway {
     lease_waiters: Semaphore,
     /// One permit, so that a crowd of refused tokens takes only one connection from the leases.
     token_lookups: Semaphore,
+    /// One permit for each failed request for a job that is being undone.
+    job_undos: Arc<Semaphore>,
     body_memory: BodyMemory,
     connections: Arc<ConnectionLimit>,
     telemetry: Telemetry,
@@ -92,6 +95,7 @@ impl Gateway {
             closing: CancellationToken::new(),
             lease_waiters: Semaphore::new(config.max_waiting.min(Semaphore::MAX_PERMITS)),
             token_lookups: Semaphore::new(1),
+            job_undos: Arc::new(Semaphore::new(job_delivery::MAX_UNDOS)),
             body_memory: BodyMemory::new(&config),
             connections: ConnectionLimit::new(config.max_connections),
             access_log: AccessLog::new(telemetry.metrics.clone(), config.log_lines),

@@ -244,6 +244,31 @@ impl Fences for PostgresFences {
         read_token(&row.await?)
     }
 
+    async fn record_delivery(&self, fence: &FenceName, nonce: &Nonce, attempt: Uuid) -> Result<bool, Error> {
+        let row = database::run_alone(&self.acquisitions, || {
+            sqlx::query("select fencegate.record_delivery($1, $2, $3)")
+                .bind(fence.as_str())
+                .bind(Uuid::from_bytes(nonce.0))
+                .bind(attempt)
+        });
+        Ok(row.await?.try_get(0)?)
+    }
+
+    async fn cancel_delivery(
+        &self,
+        fence: &FenceName,
+        nonce: &Nonce,
+        attempt: Uuid,
+    ) -> Result<Option<Token>, Error> {
+        let row = database::run_alone(&self.acquisitions, || {
+            sqlx::query("select fencegate.cancel_delivery($1, $2, $3)")
+                .bind(fence.as_str())
+                .bind(Uuid::from_bytes(nonce.0))
+                .bind(attempt)
+        });
+        read_token(&row.await?)
+    }
+
     async fn take(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
         let (number, over) = match request.condition {
             TakeCondition::Above(number) => (Some(number), None),

@@ -1,6 +1,6 @@
 //! Restores of dumps, as docs/operations.md describes them.
 
-use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14};
+use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14, V0_2_0};
 use crate::{
     support::{Postgres, Session, postgres},
     terminal::Terminal,
@@ -88,9 +88,13 @@ async fn clean_restore_of_each_release_is_named() {
 /// No newer object keeps `pg_restore` from dropping those of these releases.
 #[tokio::test]
 async fn clean_restore_that_leaves_no_mix_is_migrated() {
-    for baseline in [V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14] {
+    for baseline in [V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14, V0_2_0] {
         let (_server, mut session, terminal) = restore_after_upgrade(baseline, "").await;
-        terminal.run(&format!("fencegate migrate && fencegate doctor && {NEW_JOB}"));
+        // The jobs of that dump have never used their tokens, which is a warning.
+        let status = if baseline == V0_2_0 { 3 } else { 0 };
+        terminal.run(&format!(
+            "fencegate migrate && (fencegate doctor; test $? = {status}) && {NEW_JOB}"
+        ));
         assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
     }
 }
