@@ -233,7 +233,7 @@ const commands = {
       if (option === 'renew=hangs') await new Promise(() => undefined)
       if ((await redis.get(name)) !== secret) throw new LeaseLost('the lock in Redis is lost')
     }
-    lease = await locks.take(name, { renew })
+    lease = await locks.take(name, { renew, guard: false })
     return 'held'
   },
 
@@ -246,7 +246,7 @@ const commands = {
   },
 
   async adopt(name, ...tokens) {
-    lease = await locks.adopt(name, tokens.join(' '))
+    lease = await locks.adopt(name, tokens.join(' '), { guard: false })
     return 'adopted'
   },
 

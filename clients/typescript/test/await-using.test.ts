@@ -22,6 +22,21 @@ test('lock without a function needs a confirmation if it leaves a pool unguarded
   assert.equal(await (await strict.lock(name)).release(), true)
 })
 
+test('take and adopt without work throw, unless their caller guards the writes', async (t) => {
+  const [pool, strictPool] = [new pg.Pool({ connectionString: url }), new pg.Pool({ connectionString: url })]
+  const [locks, strict] = [new Client(pool), new Client(strictPool, { requireLease: true })]
+  t.after(() => Promise.all([locks.close(), strict.close(), pool.end(), strictPool.end()]))
+  const name = fence()
+  await assert.rejects(locks.take(name, { number: 1 }), /^TypeError: take .* guards no writes.*guard: false/)
+  assert.equal(await isHeld(name), false)
+  const { token } = await locks.take(name, { number: 1, guard: false })
+  for (const options of [undefined, {}])
+    await assert.rejects(locks.adopt(name, token, options), /^TypeError: adopt .* guards no writes/)
+  assert.equal((await locks.adopt(name, token, { guard: false })).token, token)
+  assert.equal((await strict.adopt(name, token)).token, token)
+  assert.equal(await (await strict.take(name, { number: 2 })).release(), true)
+})
+
 test('an outage of the release after committed work is only a warning', async (t) => {
   await other.query('update invoice set paid = false')
   const [proxy, warnings, name] = [await startProxy(t, url), warningsOf(t), fence()]

@@ -157,6 +157,14 @@ test('options after the function are an error, and no work runs', async () => {
   assert.throws(() => callUntyped('route', fence, work, options), error)
 })
 
+test("a scheduler's own argument after the function is no option", async () => {
+  // Those of node-cron and p-queue.
+  for (const context of [{ date: new Date(), triggeredAt: new Date() }, { signal: undefined }])
+    assert.equal(await callUntyped('lock', fence(), () => 7, context), 7)
+  const call = callUntyped('lock', fence(), () => 7, { date: new Date(), max_hold: 1 })
+  await assert.rejects(call as Promise<unknown>, /would ignore options/)
+})
+
 test('a release does not wait for acquisitions', async (t) => {
   const crowd = Array.from({ length: 6 }, fence)
   await locks.lock(crowd, () => undefined)

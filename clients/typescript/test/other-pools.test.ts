@@ -114,6 +114,28 @@ test('a lease does not guard the pool of another database', async (t) => {
   assert.equal((await reports.pool.query('table report')).rowCount, 1)
 })
 
+test('the pool of another database at its connection limit costs no lock', async (t) => {
+  const name = fence()
+  await other.query(`create role "${name}" login connection limit 1`)
+  await other.query(`create database "${name}" owner "${name}" template template0`)
+  const reports = connect(t, Object.assign(new URL(url), { username: name, pathname: name }).href)
+  await reports.pool.query('create table report ()')
+  await connect(t).locks.lock(fence(), () => reports.pool.query('insert into report default values'))
+  assert.equal((await reports.pool.query('table report')).rowCount, 1)
+})
+
+test("a second client's pool at its connection limit writes nothing stale", async (t) => {
+  await other.query('update invoice set paid = false')
+  const role = fence()
+  await other.query(`create role "${role}" login connection limit 1 in role pg_read_all_data`)
+  await other.query(`grant pg_write_all_data to "${role}"`)
+  const second = connect(t, Object.assign(new URL(url), { username: role }).href)
+  await second.pay(1)
+  const billing = connect(t).locks.lock(fence(), ({ name }) => steal(name).then(() => second.pay(2)))
+  await assert.rejects(billing, LeaseLost)
+  assert.equal(await isPaid(2), false)
+})
+
 const PAY = 'update invoice set paid = true where id = 1'
 /** It looks like a read. */
 const PAY_IN_QUERY = 'select pay_invoice()'

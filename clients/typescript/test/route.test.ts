@@ -5,6 +5,8 @@ import { createServer, request, type IncomingMessage, type ServerResponse } from
 import type { AddressInfo } from 'node:net'
 import { finished, PassThrough } from 'node:stream'
 import { after, beforeEach, test, type TestContext } from 'node:test'
+import { ROOT_CONTEXT } from '@opentelemetry/api'
+import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
 import express from 'express'
 import { Client, LeaseLost, unguarded } from 'fencegate'
 import pg from 'pg'
@@ -119,6 +121,21 @@ test("a middleware's listeners keep their order, and can be removed", async (t) 
   await fetch(address, { headers: lease.headers })
   await until(() => calls.includes('last'))
   assert.deepEqual(calls, ['first', 'last'])
+})
+
+test('a listener that a tracer has wrapped can be removed', async (t) => {
+  await using lease = await locks.lock(fence(), { guard: false })
+  const calls: string[] = []
+  const address = await serve(t, (request, response) => {
+    const tracer = new AsyncLocalStorageContextManager()
+    const removed = () => calls.push('removed')
+    tracer.bind(ROOT_CONTEXT, response)
+    response.on('finish', removed).on('finish', () => calls.push('kept'))
+    return locks.route(lease.name, () => response.off('finish', removed).end())(request, response)
+  })
+  await fetch(address, { headers: lease.headers })
+  await until(() => calls.includes('kept'))
+  assert.deepEqual(calls, ['kept'])
 })
 
 test("the loss of a handler's own lock is a 412 only if the request's token is stale, too", async (t) => {

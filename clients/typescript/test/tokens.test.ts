@@ -21,19 +21,19 @@ const paid = () => one('select array(select id from invoice where paid order by 
 test('take gives the token the number of the other lock, and refuses an older one', async () => {
   await other.query('update invoice set paid = false')
   const name = fence()
-  const first = await locks.take(name, { number: 40 })
-  await using second = await locks.take(name, { number: 2n ** 60n, renew: () => undefined })
+  const first = await locks.take(name, { number: 40, guard: false })
+  await using second = await locks.take(name, { number: 2n ** 60n, renew: () => undefined, guard: false })
   assert.deepEqual(
     [first, second].map(({ token }) => token.split('-')[0]),
     ['40', String(2n ** 60n)],
   )
-  await assert.rejects(locks.take(name, { number: 41 }), LeaseLost)
+  await assert.rejects(locks.take(name, { number: 41, guard: false }), LeaseLost)
   await assert.rejects(first.wrap(pay)(1), LeaseLost)
   await second.wrap(pay)(2)
   assert.deepEqual(await paid(), [2])
   for (const number of [0, -1, 1.5, 2 ** 60, '7;'])
-    await assert.rejects(locks.take(name, { number }), RangeError)
-  await assert.rejects(locks.take(name, {}), /renew or number/)
+    await assert.rejects(locks.take(name, { number, guard: false }), RangeError)
+  await assert.rejects(locks.take(name, { guard: false }), /renew or number/)
 })
 
 test('take gives no token if renew returns false, or has not run', async () => {
@@ -41,7 +41,7 @@ test('take gives no token if renew returns false, or has not run', async () => {
   const name = fence()
   for (const result of [undefined, null, 0, true])
     await locks.take(name, { renew: () => result }, () => pay(1))
-  await using successor = await locks.take(name, { renew: () => true })
+  await using successor = await locks.take(name, { renew: () => true, guard: false })
   for (const renew of [() => false, () => Promise.resolve(false)])
     await assert.rejects(
       locks.take(name, { renew }, () => pay(2)),
@@ -57,7 +57,7 @@ test('take gives no token if renew returns false, or has not run', async () => {
 
 test('a taken lease is lost if renew returns false later', async () => {
   const results = [true, false]
-  await using lease = await locks.take(fence(), { renew: () => results.shift() })
+  await using lease = await locks.take(fence(), { renew: () => results.shift(), guard: false })
   // A broken connection makes the client call `renew`.
   await assert.rejects(lease.wrap(() => pool.query('select pg_terminate_backend(pg_backend_pid())'))())
   assert.ok(lease.signal.reason instanceof LeaseLost)

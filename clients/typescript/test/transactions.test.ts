@@ -258,3 +258,24 @@ test('one whose connection breaks in a slow commit has an unknown outcome', asyn
   await assert.rejects(locks.lock(fence(), work), isBoth)
   await assert.rejects(locks.onceFor(fence(), 0, work), isBoth)
 })
+
+for (const isBusy of [true, false]) {
+  test(`wrap throws LeaseLost if a slow takeover ends ${isBusy ? 'a busy' : 'an idle'} one`, async (t) => {
+    await using lease = await locks.lock(fence(), { ttl: 600_000, guard: false })
+    const [client, successor] = [await begin(), await begin()]
+    t.after(() => [client, successor].forEach((each) => each.release(true)))
+    const send = lease.wrap((text: string) => client.query(text))
+    await send(PAY)
+    let error: unknown
+    const statement = isBusy ? send('select pg_sleep(3600)') : endOf(client).then(() => send(PAY))
+    statement.catch((reason: unknown) => (error = reason))
+    // The first step of a takeover. The token is replaced only when the holder has reacted to it.
+    await successor.query('select fencegate.end_writers(fencegate.token_hash($1))', [lease.token])
+    const isWaiting = "select exists (select from pg_locks where locktype = 'advisory' and not granted)"
+    await until(() => error ?? one(isWaiting))
+    await successor.query('select fencegate.force_release($1)', [lease.name])
+    await successor.query('commit')
+    await assert.rejects(statement, LeaseLost)
+    assert.deepEqual([lease.signal.aborted, await isPaid(1)], [true, false])
+  })
+}

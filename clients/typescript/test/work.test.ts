@@ -117,6 +117,8 @@ test('adopt, wrap and route check their function, too', async () => {
   await using lease = await locks.lock(fence(), { guard: false })
   const promise = Promise.resolve() as never
   await assert.rejects(locks.adopt(lease.name, lease.token, promise), /must be a function/)
+  const adopt = locks.adopt.bind(locks) as (...values: unknown[]) => Promise<unknown>
+  await assert.rejects(adopt(lease.name, lease.token, { guard: false }, pay), /must be a function/)
   assert.throws(() => lease.wrap(promise), /must be a function/)
   assert.throws(() => locks.route(lease.name, promise), /must be a function/)
   assert.throws(() => locks.route(lease.name, payments), /a generator would run/)

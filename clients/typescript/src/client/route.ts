@@ -1,4 +1,5 @@
 /** The answers of a route that needs a fencing token. They are those of the gateway. */
+import { EventEmitter } from 'node:events'
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { bindLeases } from '../lease/context.ts'
 import { LeaseLost, OutcomeUnknown, sqlstate, warn } from '../lease/errors.ts'
@@ -57,9 +58,13 @@ export function bindEarlierListeners(response: ServerResponse): void {
   if (!response.rawListeners) return
   for (const event of END_EVENTS) {
     const listeners = response.rawListeners(event) as Listener[]
-    response.removeAllListeners(event)
-    for (const raw of listeners)
-      response.on(event, Object.assign(bindLeases(raw), { listener: raw.listener ?? raw }))
+    // A tracer replaces the response's own methods. They would wrap each listener again, so `off` would
+    // miss it.
+    EventEmitter.prototype.removeAllListeners.call(response, event)
+    for (const raw of listeners) {
+      const bound = Object.assign(bindLeases(raw), { listener: raw.listener ?? raw })
+      EventEmitter.prototype.on.call(response, event, bound)
+    }
   }
 }
 

@@ -1,5 +1,5 @@
 /** Leases that Postgres grants. */
-import { randomUUID } from 'node:crypto'
+import { hash, randomUUID } from 'node:crypto'
 import { Listener } from '../connection/listener.ts'
 import { REQUEST_TIMEOUT, type Connections, type Query } from '../connection/pool.ts'
 import { arrayOf } from '../drivers.ts'
@@ -170,6 +170,20 @@ export class PostgresLeases implements LeaseProvider {
   async check({ name, token }: Fence): Promise<void> {
     const text = 'select 1 where fencegate.enter($1, $2)'
     await this.#connections.queryWithRetry({ text, values: [name, token], lane: 'acquire' })
+  }
+
+  /** Waits for a takeover that has terminated a session under these tokens, as a release does. */
+  async awaitTakeover(fences: readonly Fence[]): Promise<void> {
+    // An adopted token may be a list.
+    const tokens = new Set(fences.flatMap(({ token }) => token.split(' ')))
+    const waits = [...tokens].map((token) =>
+      this.#connections.queryWithRetry({
+        text: 'select pg_advisory_xact_lock($1::text::bigint)::text',
+        values: [takeoverLock(token)],
+        lane: 'release',
+      }),
+    )
+    await within<unknown>(LONGEST_TAKEOVER, Promise.allSettled(waits), ignore)
   }
 
   async identity(): Promise<string | undefined> {
@@ -346,6 +360,11 @@ function acquisition(request: LeaseRequest, nonce: string, waits: boolean): Quer
   const text = `select array_to_string(tokens, ' '), ${pause} from fencegate.acquire_many(
     $1::text::text[], $2, $3, $4, $5::text::bool, once => $6)`
   return { text, values: [arrayOf(names), ...values, reservation], lane: 'acquire' }
+}
+
+/** The same as fencegate.takeover_lock, which only the owner of the schema may call. */
+function takeoverLock(token: string): string {
+  return String(~hash('sha256', token, 'buffer').readBigInt64BE())
 }
 
 function badScheduledTime(cause: unknown): RangeError {
