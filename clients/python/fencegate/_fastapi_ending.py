@@ -26,6 +26,7 @@ from starlette.types import Message, Send
 
 from . import _fastapi_internals as internals
 from ._fastapi_internals import Exit, Exits
+from ._fastapi_state import keeping_readable
 from ._lease.context import leaving_out
 from ._lease.errors import Error, is_database_error
 from ._lease.lease import Lease
@@ -44,6 +45,8 @@ class Ending:
         self._dependencies: list[Exit] = []
         # For each lease, the earlier dependencies that had changes when the first of them began to end.
         self._with_changes: dict[Lease, list[Exit]] = {}
+        # Closes the sessions that were opened again for a middleware.
+        self._cleanup = AsyncExitStack()
         self._held_back: list[Callable[[], Any]] = []
         self._has_responded = False
         self._has_failed_after_commit = False
@@ -71,6 +74,7 @@ class Ending:
         stack = self._exits.stack
         stack.pop_all()
         stack.push_async_exit(self.tokens)
+        stack.push_async_exit(self._cleanup)
         response = internals.pending_response()
         if error is None and response is not None and self._is_plain(response):
             if late_error := await self._end_dependencies_before_response():
@@ -82,12 +86,13 @@ class Ending:
 
     async def _end_dependencies_before_response(self) -> Exception | None:
         """Returns an error that follows the route's commit: a 500 would say that the write has failed."""
-        try:
-            await self._end_dependencies(None, None, None)
-        except Exception as error:
-            if not self._has_failed_after_commit or isinstance(error, Error) or is_database_error(error):
-                raise
-            return error
+        with keeping_readable(self._scope.get("state", {}).values(), self._cleanup):
+            try:
+                await self._end_dependencies(None, None, None)
+            except Exception as error:
+                if not self._has_failed_after_commit or isinstance(error, Error) or is_database_error(error):
+                    raise
+                return error
         return None
 
     async def _end_dependencies_after_response(self, *error: Any) -> bool:
@@ -146,7 +151,7 @@ class Ending:
             if self._held_back or (is_end and not self._has_responded and await self._has_pending_write()):
                 self._held_back.append(functools.partial(send, message))
                 return
-            self._has_responded |= is_end or message["type"] == "http.response.pathsend"
+            self._has_responded |= is_end
             await send(message)
 
         return send_or_hold_back

@@ -33,6 +33,8 @@ _LATE_STACK = "fastapi_inner_astack"
 _ROUTING = "fastapi.routing"
 # Our key in the request's scope.
 _SENDER = "fencegate.sender"
+# The ASGI extension with which a server such as Granian reads a file by itself.
+_PATHSEND = "http.response.pathsend"
 
 
 class Exits:
@@ -100,10 +102,17 @@ def intercept_messages(scope: Scope, response: Response, sender: Callable[[Send]
 @functools.cache
 def _intercepting(kind: Any) -> Any:
     async def call(response: Response, scope: Scope, receive: Receive, send: Send) -> None:
-        sender = scope.pop(_SENDER, None)
-        await kind.__call__(response, scope, receive, sender(send) if sender else send)
+        if sender := scope.pop(_SENDER, None):
+            scope, send = _without_pathsend(scope), sender(send)
+        await kind.__call__(response, scope, receive, send)
 
     return type(kind.__name__, (kind,), {"__call__": call, "__slots__": (), "_fencegate_intercepts": True})
+
+
+def _without_pathsend(scope: Scope) -> Scope:
+    """Has a file sent in chunks. Its path could not be held back: a background task may delete the file."""
+    extensions = dict(scope.get("extensions") or {})
+    return {**scope, "extensions": extensions} if extensions.pop(_PATHSEND, None) is not None else scope
 
 
 def add_exception_handler(request: Request, kind: type[Exception], handler: Callable[..., Any]) -> None:

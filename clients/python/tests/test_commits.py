@@ -9,16 +9,20 @@ from typing import Any
 import psycopg
 import pytest
 from conftest import URL, eventually
+from sqlalchemy.exc import OperationalError
 from support import DRIVERS, Network, Sql, Steal, make_engine
 from testbed.network import fatal_error
 
-from fencegate import Client, Error, LeaseLost, OpenTransaction, OutcomeUnknown, held
+from fencegate import Client, Error, Lease, LeaseLost, OpenTransaction, OutcomeUnknown, held
 from fencegate._route import Route
 
 pytestmark = pytest.mark.usefixtures("unpaid")
 
 PAY = "update invoice set paid = true where id = 7"
 IS_PAID = "select paid from invoice where id = 7"
+IS_WAITING = "select exists (select from pg_locks where locktype = 'advisory' and not granted)"
+TERMINATE_WRITER = """select pg_advisory_xact_lock_shared(fencegate.takeover_lock(fencegate.token_hash(%s))),
+                             pg_terminate_backend(%s, 60000)"""
 
 
 def in_transaction(engine: Any, work: Callable[[Any], object]) -> None:
@@ -76,6 +80,80 @@ def test_transaction_that_a_takeover_has_terminated_is_refused(
         in_transaction(engine, work)
     assert not isinstance(caught.value, OutcomeUnknown)
     assert not sql(IS_PAID)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_wrap_raises_lease_lost_if_a_takeover_has_terminated_its_transaction(
+    driver: str, fence: str, sql: Sql, steal: Steal
+) -> None:
+    def work(connection: Any) -> None:
+        connection.exec_driver_sql(PAY)
+        steal(fence)
+        connection.exec_driver_sql(PAY)
+
+    engine = make_engine(driver)
+    lease = Client(engine).lock(fence, ttl=600).acquire(guard=False)
+    with pytest.raises(LeaseLost) as caught:
+        lease.wrap(in_transaction)(engine, work)
+    assert (isinstance(caught.value, OutcomeUnknown), lease.lost, sql(IS_PAID)) == (False, True, False)
+
+
+@pytest.mark.parametrize("is_hidden", [False, True], ids=["async def", "lambda"])
+def test_wrapped_coroutine_raises_lease_lost_after_a_takeover(
+    is_hidden: bool, fence: str, steal: Steal
+) -> None:
+    async def work() -> None:
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(PAY)
+            steal(fence)
+            await connection.exec_driver_sql(PAY)
+
+    async def main() -> None:
+        lease = await asyncio.to_thread(Client(engine).lock(fence, ttl=600).acquire, guard=False)
+        await lease.wrap((lambda: work()) if is_hidden else work)()
+
+    engine = make_engine("asyncpg")
+    with pytest.raises(LeaseLost):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("way", ["wrap", "adopt"])
+def test_terminated_transaction_waits_for_a_slow_takeover(way: str, fence: str, sql: Sql) -> None:
+    def work(connection: Any) -> None:
+        connection.exec_driver_sql(PAY)
+        # The first step of a takeover. It has yet to lock the token, and to replace it.
+        successor.execute(TERMINATE_WRITER, [lease.token, connection.connection.pgconn.backend_pid])
+        connection.exec_driver_sql(PAY)
+
+    def adopting(*arguments: Any) -> None:
+        with locks.adopt(fence, lease.token):
+            in_transaction(*arguments)
+
+    locks = Client(engine := make_engine())
+    lease = locks.lock(fence, ttl=600).acquire(guard=False)
+    with ThreadPoolExecutor() as executor, psycopg.connect(URL) as successor:
+        task = executor.submit(lease.wrap(in_transaction) if way == "wrap" else adopting, engine, work)
+        eventually(lambda: task.done() or sql(IS_WAITING))
+        successor.execute("select fencegate.force_release(%s)", [fence])
+    assert isinstance(task.exception(), LeaseLost)
+
+
+def test_wrap_keeps_the_drivers_error_and_the_job_after_a_restart(
+    fence: str, sql: Sql, restart_postgres: Callable[[], object]
+) -> None:
+    def interrupted(connection: Any) -> None:
+        connection.exec_driver_sql(PAY)
+        restart_postgres()
+        connection.exec_driver_sql(PAY)
+
+    def job(lease: Lease) -> None:
+        with pytest.raises(OperationalError):
+            lease.wrap(in_transaction)(engine, interrupted)
+        lease.wrap(in_transaction)(engine, lambda connection: connection.exec_driver_sql(PAY))
+
+    engine = make_engine()
+    assert Client(engine).once_for(fence, "2026-01-01", job, ttl=600).ran
+    assert sql(IS_PAID)
 
 
 def test_route_does_not_refuse_a_commit_that_no_guard_has_seen(fence: str, sql: Sql, steal: Steal) -> None:

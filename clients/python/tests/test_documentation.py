@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -93,6 +94,26 @@ def test_session_that_is_older_than_the_lock_sees_the_last_holders_update(sql: S
     locks = Mock(lock=lock_after_another_holder)
     run(recipe, Invoice=test_sqlalchemy.Invoice, Session=sessionmaker(ENGINE), locks=locks)
     assert sql("select paid from invoice where id = 7")
+
+
+def test_remaining_tasks_of_a_failed_block_are_refused(sql: Sql, unpaid: None) -> None:
+    has_begun, has_failed = threading.Event(), threading.Event()
+
+    def bill(customer: int) -> None:
+        if customer == 1:
+            has_begun.wait(60)
+            raise KeyError
+        has_begun.set()
+        has_failed.wait(60)
+        pay(ENGINE, customer)
+
+    names = {"locks": fencegate.Client(ENGINE), "bill": bill, "customers": [1, 2]}
+    with pytest.raises(KeyError):
+        exec(PAGE["Pass the lease to tasks"], names)
+    has_failed.set()
+    names["executor"].shutdown()
+    run(PAGE["Pass the lease to tasks"], **names | {"customers": [3, 4]})
+    assert sql("select array(select id from invoice where paid order by id)") == [3, 4]
 
 
 def test_semaphore(sql):

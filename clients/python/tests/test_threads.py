@@ -236,6 +236,28 @@ def test_open_transaction_of_a_task_delays_the_release(
     assert (sql(PAID), sql(FAILURES, fence)) == ([1], 0)
 
 
+def test_task_with_a_lock_of_its_own_outlasts_its_dispatcher(
+    engine: sa.Engine, executor: ThreadPoolExecutor, fence: str, sql: Sql
+) -> None:
+    locks, has_written, may_commit = Client(engine), threading.Event(), threading.Event()
+
+    def task() -> None:
+        with locks.lock(fence + "own"), engine.begin() as connection:
+            connection.exec_driver_sql("update invoice set paid = true where id = 1")
+            has_written.set()
+            may_commit.wait()
+
+    try:
+        with locks.lock(fence, ttl=600):
+            future = executor.submit(task)
+            assert has_written.wait(60)
+    finally:
+        may_commit.set()
+    future.result()
+    eventually(lambda: locks.holder(fence) is None)
+    assert (sql(PAID), sql(FAILURES, fence)) == ([1], 0)
+
+
 @pytest.mark.parametrize("query", ["select count(*) from invoice", "select lower('A') where 1 in (1)"])
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 def test_open_read_of_a_task_delays_nothing(
@@ -451,3 +473,39 @@ with fencegate.Client({URL!r}).lock({fence!r}):
     timer.join()
 """
     assert python(program).communicate()[0] == "1\n"
+
+
+@pytest.mark.parametrize("inherits", ["0", "1"])
+def test_leader_guards_the_same_threads_if_they_inherit_their_context(
+    inherits: str, fence: str, sql: Sql
+) -> None:
+    """Free-threaded builds of Python set this option by default."""
+    program = f"""
+import concurrent.futures, fencegate, queue, sqlalchemy, threading
+engine = sqlalchemy.create_engine({ENGINE_URL!r})
+executor, numbers, terms = concurrent.futures.ThreadPoolExecutor(1), queue.Queue(), []
+
+def pay(number):
+    with engine.begin() as connection:
+        connection.exec_driver_sql(f"update invoice set paid = true where id = {{number}}")
+
+worker = threading.Thread(target=lambda: pay(numbers.get()))
+
+def work(lease):
+    terms.append(lease)
+    if len(terms) == 2:
+        numbers.put(2)
+        return worker.join()
+    worker.start()
+    with fencegate.unguarded():
+        executor.submit(int).result()
+        with engine.begin() as connection:
+            connection.exec_driver_sql("select fencegate.force_release('{fence}')")
+    executor.submit(pay, 1).exception()
+    pay(3)
+
+fencegate.Client(engine).lead({fence!r}, work, all_threads=True)
+"""
+    with python(program, PYTHON_THREAD_INHERIT_CONTEXT=inherits) as leader:
+        assert leader.wait(60) == 0
+    assert sql(PAID) == [2]

@@ -63,6 +63,10 @@ def explain_loss(loss: LeaseLost, error: BaseException | None) -> Error:
     return LeaseLostAndOutcomeUnknown(text, fences=loss.fences) if None in commits else loss
 
 
+def has_broken_connection(error: BaseException) -> bool:
+    return is_database_error(error) and any(_breaks(error))
+
+
 def explain_open_write(text: str, transactions: OpenTransactions) -> OpenTransaction:
     """The outcome is certain only if the client has seen the write in a transaction that is left open."""
     if transactions.has_any_written():

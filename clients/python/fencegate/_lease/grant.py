@@ -49,6 +49,12 @@ class Store(Protocol):
     def verify(self, fence: str, token: str) -> None:
         """Raises the driver's error unless the database admits the token now."""
 
+    def is_current(self, fence: str, token: str) -> bool:
+        """Whether the token may write, now or after its next renewal."""
+
+    def await_takeover(self, token: str) -> None:
+        """Waits for a takeover that has terminated a session under this token."""
+
     def report_refusal(self, fence: str, reason: str, number: int) -> None: ...
 
 

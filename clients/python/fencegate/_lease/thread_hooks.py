@@ -1,10 +1,11 @@
 """Lends the running code's leases to the threads that it starts, and to the tasks that it gives an executor.
 
-Python passes no context variables to either, so this file wraps `Thread.start`,
+By default, Python passes no context variables to either, so this file wraps `Thread.start`,
 `ThreadPoolExecutor.submit` and the methods of multiprocessing's `ThreadPool`. loans.py says when a loan ends.
 """
 
 import functools
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,7 @@ from multiprocessing.pool import ThreadPool
 from types import MethodType
 from typing import Any
 
-from .context import Holdings, holding, lend
+from .context import Holdings, context_without_leases, holding, lend
 
 Function = Callable[..., Any]
 
@@ -43,6 +44,8 @@ def _lending_to_thread(start: Function) -> Function:
                 _call_holding(Holdings(loans=loans), run)
 
             thread.run = MethodType(run_with_loans, thread)  # Sentry expects a method.
+        if sys.flags.thread_inherit_context:  # The thread would keep the leases, or `unguarded`, for good.
+            return context_without_leases().run(start, thread, *arguments, **options)
         return start(thread, *arguments, **options)
 
     return method

@@ -47,7 +47,7 @@ def has_uncommitted_write(lease: Lease, database: Database | None, ttl: float) -
             return any(each.has_written for each in transactions.rolled_back())
         return usage is Usage.WRITTEN or transactions.has_any_written()
 
-    if persists(is_uncommitted, ttl if transactions.are_left_to_threads() else COMMIT_TIMEOUT):
+    if persists(is_uncommitted, ttl if transactions.are_left_to_others() else COMMIT_TIMEOUT):
         return True
     if transactions.rolled_back():
         _warn_of_rollback(lease)
