@@ -223,6 +223,16 @@ class LoanTest {
   }
 
   @Test
+  void protectedTableRefusesALoanAndAdmitsAWrappedTask() throws Exception {
+    sql("select fencegate.protect('%s', fence => '%1$s')", name);
+    try (Lease lease = LOCKS.lock(name)) {
+      assertThrows(ExecutionException.class, onLoan(() -> payNow(1))::get);
+      onLoan(lease.wrap(() -> payNow(2))).get();
+    }
+    assertEquals(List.of(2), paid(name));
+  }
+
+  @Test
   void plainThreadBorrowsNothing() throws Exception {
     Lease lease = LOCKS.lock(name);
     steal(name);

@@ -14,6 +14,7 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
@@ -34,12 +35,15 @@ import org.springframework.boot.SpringBootVersion;
 import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.task.SimpleAsyncTaskExecutorBuilder;
+import org.springframework.boot.task.ThreadPoolTaskExecutorBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.Primary;
 import org.springframework.context.support.GenericApplicationContext;
 import org.springframework.core.task.AsyncTaskExecutor;
+import org.springframework.core.task.SimpleAsyncTaskExecutor;
 import org.springframework.core.task.TaskDecorator;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.lookup.IsolationLevelDataSourceRouter;
@@ -382,6 +386,50 @@ class AutoConfigurationTest {
         assertEquals(
             hasTwoDecorators && IS_BOOT_3 ? 0 : 2,
             application.getBean(KeepAlive.class).decorated.get());
+      }
+    }
+  }
+
+  static class OwnDecorators {
+    final List<String> calls = new CopyOnWriteArrayList<>();
+
+    private TaskDecorator noting(String name) {
+      return task -> {
+        calls.add(name);
+        return task;
+      };
+    }
+
+    @Bean
+    TaskDecorator ofBean() {
+      return noting("bean");
+    }
+
+    @Bean
+    AsyncTaskExecutor pooled(ThreadPoolTaskExecutorBuilder builder) {
+      return builder.corePoolSize(1).taskDecorator(noting("pooled")).maxPoolSize(1).build();
+    }
+
+    @Bean
+    AsyncTaskExecutor virtual(SimpleAsyncTaskExecutorBuilder builder) {
+      return builder.virtualThreads(true).taskDecorator(noting("virtual")).build();
+    }
+
+    @Bean
+    AsyncTaskExecutor bean(SimpleAsyncTaskExecutorBuilder builder) {
+      return builder.configure(new SimpleAsyncTaskExecutor());
+    }
+  }
+
+  @Test
+  void executorKeepsTheDecoratorOfItsBuilderAndBorrowsTheLease() throws Exception {
+    try (var application = application(OwnDecorators.class).run()) {
+      List<String> calls = application.getBean(OwnDecorators.class).calls;
+      for (String name : List.of("pooled", "virtual", "bean")) {
+        var executor = application.getBean(name, AsyncTaskExecutor.class);
+        assertEquals(List.of(1), paidByLateTasks(application, work -> executor.submit(work::get)));
+        assertEquals(List.of(name, name), calls);
+        calls.clear();
       }
     }
   }
