@@ -4,7 +4,8 @@ import { Client } from 'fencegate'
 import pg from 'pg'
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
-const locks = new Client(pool)
+// This service writes only for holders, so a write that no lease reaches is an error.
+const locks = new Client(pool, { requireLease: true })
 
 /**
  * @param {express.Request} request

@@ -115,7 +115,7 @@ async fn programs_that_were_paused_past_their_lease_are_refused() {
             create table invoice (id int primary key, paid bool); insert into invoice values (7, false);
             select fencegate.protect('invoice', fence => 'billing');
             create table alembic_version (version_num varchar(32) not null)\" \
-            -f examples/schema.sql -c \"select fencegate.protect('{EXAMPLE_TABLE}', fence => 'billing')\""
+            -f examples/schema.sql"
     ));
     let unchanged = UNCHANGED_PROGRAMS
         .iter()
