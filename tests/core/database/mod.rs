@@ -15,4 +15,5 @@ mod sqlite_commit_count;
 mod sqlite_creation;
 mod sqlite_full_disk;
 mod sqlite_history;
+mod sqlite_sharing;
 mod urls;

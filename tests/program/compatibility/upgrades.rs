@@ -2,7 +2,7 @@
 
 use fencegate::internal::database::schema::SCRIPT;
 
-use super::{BASELINES, V0_1_1, V0_1_2};
+use super::{BASELINES, V0_1_1, V0_1_2, V0_2_0};
 use crate::{
     support::{Postgres, Session, postgres},
     terminal::Terminal,
@@ -213,4 +213,20 @@ async fn owner_of_the_schema_upgrades_the_tables_of_another_role() {
     session.must(SCRIPT).await;
     let token = session.acquire("f").await;
     assert_eq!(session.call("renew", "f", &token).await, Ok(true));
+}
+
+#[tokio::test]
+async fn waiter_keeps_its_place_when_its_nonce_is_hashed() {
+    let (_server, mut session) = V0_2_0.restore().await;
+    let nonce = session.text("select gen_random_uuid()").await;
+    let wait = format!("select fencegate.acquire_many('{{awaited}}', nonce => '{nonce}')");
+    let places = "select string_agg(since::text, ' ') from fencegate.waiter where fence = 'awaited'";
+    session.acquire("awaited").await;
+    session.must(&wait).await;
+    let before = session.text(places).await;
+    session.must(SCRIPT).await;
+    session.must(&wait).await;
+    assert_eq!(session.text(places).await, before);
+    let readable = format!("select from fencegate.waiter where nonce = '{nonce}'");
+    assert_eq!(session.run(&readable).await, Ok(0));
 }
