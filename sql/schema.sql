@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 107;
+    revision constant int := 108;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1398,7 +1398,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 107$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 108$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -1898,7 +1898,7 @@ execute $file$
 -- `pg_restore --no-acl`, every role may execute every function, including this one, until the next `migrate`.
 --
 -- The functions for operators call this, because they run with the owner's privileges. An internal function
--- must not be a `security definer` if it can do harm. It gets those privileges from the function that calls it.
+-- must not be a `security definer` if it can do harm. It gets those privileges from its caller.
 create or replace function fencegate.require_grants() returns void
     language plpgsql stable
 as $$
@@ -1957,8 +1957,8 @@ execute $file$
 -- changed, the function returns false, and terminates no further sessions.
 --
 -- Its callers run it as the owner of the schema, who may lack the right to terminate a session. If the
--- session's login role has that right, it raises lock_not_available at once, with the key of the advisory lock
--- as the error's detail. The caller passes that key to fencegate.end_own_sessions, and retries.
+-- session's login role has that right, it raises lock_not_available at once, with the key of the advisory
+-- lock as the error's detail. The caller passes that key to fencegate.end_own_sessions, and retries.
 create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
 as $$
@@ -9073,9 +9073,9 @@ do $$ begin
     end if;
 end $$;
 
--- Removes fencegate from this database: first the protections, then its objects and its schema. It fails while
--- a lease is held. With `force`, it reports those leases and ends them. For a superuser, or the owner of the
--- schema and of the protected tables. Not in a transaction block:
+-- Removes fencegate from this database: first the protections, then its objects and its schema. It fails
+-- while a lease is held. With `force`, it reports those leases and ends them. For a superuser, or the owner
+-- of the schema and of the protected tables. Not in a transaction block:
 --
 --   call fencegate.uninstall();
 --
@@ -9152,7 +9152,8 @@ begin
     held := array(select format('"%s"', f.name) from fencegate.fences f where f.held order by f.name);
     if cardinality(held) > 0 and force is not true then
         raise exception 'nothing was removed, because these fences are held: %',
-            array_to_string(held[:10], ', ') || coalesce(' and ' || nullif(cardinality(held[11:]), 0) || ' more', '')
+            array_to_string(held[:10], ', ')
+                || coalesce(' and ' || nullif(cardinality(held[11:]), 0) || ' more', '')
             using errcode = 'object_in_use',
                   hint = 'Stop their holders. To end their leases anyway, add --force, or in SQL: '
                          'call fencegate.uninstall(force => true)';

@@ -12,8 +12,8 @@
 -- changed, the function returns false, and terminates no further sessions.
 --
 -- Its callers run it as the owner of the schema, who may lack the right to terminate a session. If the
--- session's login role has that right, it raises lock_not_available at once, with the key of the advisory lock
--- as the error's detail. The caller passes that key to fencegate.end_own_sessions, and retries.
+-- session's login role has that right, it raises lock_not_available at once, with the key of the advisory
+-- lock as the error's detail. The caller passes that key to fencegate.end_own_sessions, and retries.
 create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
 as $$

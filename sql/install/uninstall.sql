@@ -5,9 +5,9 @@ do $$ begin
     end if;
 end $$;
 
--- Removes fencegate from this database: first the protections, then its objects and its schema. It fails while
--- a lease is held. With `force`, it reports those leases and ends them. For a superuser, or the owner of the
--- schema and of the protected tables. Not in a transaction block:
+-- Removes fencegate from this database: first the protections, then its objects and its schema. It fails
+-- while a lease is held. With `force`, it reports those leases and ends them. For a superuser, or the owner
+-- of the schema and of the protected tables. Not in a transaction block:
 --
 --   call fencegate.uninstall();
 --
@@ -84,7 +84,8 @@ begin
     held := array(select format('"%s"', f.name) from fencegate.fences f where f.held order by f.name);
     if cardinality(held) > 0 and force is not true then
         raise exception 'nothing was removed, because these fences are held: %',
-            array_to_string(held[:10], ', ') || coalesce(' and ' || nullif(cardinality(held[11:]), 0) || ' more', '')
+            array_to_string(held[:10], ', ')
+                || coalesce(' and ' || nullif(cardinality(held[11:]), 0) || ' more', '')
             using errcode = 'object_in_use',
                   hint = 'Stop their holders. To end their leases anyway, add --force, or in SQL: '
                          'call fencegate.uninstall(force => true)';

@@ -60,7 +60,7 @@ impl ZooKeeperBuilder {
         self.set("forceSync", "yes")
     }
 
-    /// Makes it the leader of an ensemble of one server, with these addresses: `host:quorum port:election port`.
+    /// Makes it the leader of an ensemble of one server, at `host:quorum port:election port`.
     pub fn alone_in_ensemble(self, addresses: &str) -> Self {
         self.set("standaloneEnabled", false)
             .set("initLimit", 100)

@@ -6,7 +6,7 @@ use super::DatabaseError;
 
 /// This system lacks the kind of lock that detects a process which uses the file under another name.
 #[derive(Debug)]
-pub enum SharingLock {}
+pub struct SharingLock;
 
 impl SharingLock {
     /// Returns `None`.

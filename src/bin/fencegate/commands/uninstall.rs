@@ -20,9 +20,9 @@ use crate::{args::StoreArgs, output::print_line};
 
 #[derive(Args)]
 #[command(
-    after_help = "First remove fencegate from your jobs. While a lease is held, the command fails and changes \
-        nothing. With --force, it waits for the holders' transactions, and lists the leases that it ends. \
-        `fencegate run` terminates a command whose lease is gone."
+    after_help = "First remove fencegate from your jobs. While a lease is held, the command fails and \
+        removes nothing. With --force, it waits for the holders' transactions, and lists the leases that it \
+        ends. `fencegate run` terminates a command whose lease is gone."
 )]
 pub struct UninstallCommand {
     /// Delete the records that gateways have stored, too
@@ -46,12 +46,13 @@ impl UninstallCommand {
         }
         let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
         let mut connection = postgres::acquire(&pool).await?;
-        // An older schema lacks the procedure or its parameters, and its list of objects does not know them. A
-        // newer schema keeps its own.
+        // An older schema lacks the procedure or its parameters, and its list of objects does not know them.
+        // A newer schema keeps its own.
         let create = sqlx::raw_sql(AssertSqlSafe(format!(
             "do $create$ begin
                  if not exists (select from pg_proc p
-                                 where p.pronamespace = to_regnamespace('fencegate') and p.proname = 'revision'
+                                 where p.pronamespace = to_regnamespace('fencegate')
+                                   and p.proname = 'revision'
                                    and substring(p.prosrc from '[0-9]+')::int > {}) then
                      {} {}
                  end if;

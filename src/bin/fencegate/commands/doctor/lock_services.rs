@@ -134,8 +134,8 @@ pub fn check_same_ensemble(report: &mut Report, servers: &[Server]) {
                  renewals fail",
             )
             .remedy(
-                "name the servers of one ensemble in --locks, each once. They must all have the same server.N \
-                 lines in zoo.cfg",
+                "name the servers of one ensemble in --locks, each once. They must all have the same \
+                 server.N lines in zoo.cfg",
             );
     }
 }
