@@ -39,6 +39,9 @@ pub struct ProblemDetails {
     /// Why the run is skipped, if the request was for a lease with `once` or `once_for`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_reason: Option<crate::lease::SkipReason>,
+    /// True if `skip_reason` is `running`, but no client is known to run the requested time of `once_for`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<bool>,
     /// The column or the function argument that caused the error, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub column: Option<String>,

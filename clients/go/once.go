@@ -22,7 +22,8 @@ const (
 	// Superseded means that a later time has succeeded, and no success is stored for this time. Use
 	// [Backfill] to run it anyway.
 	Superseded Result = "superseded"
-	// RunningElsewhere means that another caller has the lock. Its run may still fail.
+	// RunningElsewhere means that another caller has the lock. Its run may still fail. If it does not run the
+	// time of [Client.OnceFor], the skip is logged as a warning.
 	RunningElsewhere Result = "running"
 	// LastRunFailed means that the run of [Client.OncePer] that started in this period did not succeed.
 	LastRunFailed Result = "failed"
@@ -103,7 +104,7 @@ func (c *Client) runJob(
 
 func (c *Client) reportSkip(ctx context.Context, name string, skip service.Skip) Result {
 	result, level := cmp.Or(Result(skip.Reason), Skipped), slog.LevelWarn
-	if result == AlreadyDone || result == RunningElsewhere {
+	if result == AlreadyDone || result == RunningElsewhere && !skip.IsBlocked {
 		level = slog.LevelInfo
 	}
 	c.logger().Log(ctx, level, "job skipped", "lock", name, "reason", skip.Detail)

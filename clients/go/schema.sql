@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 108;
+    revision constant int := 109;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -306,6 +306,7 @@ as $$
         ('may_write', 'role,relation'),
         ('migration', null),
         ('missing_grant', ''),
+        ('needs_outcome', 'fence,token'),
         ('new_children', ''),
         ('new_version', ''),
         ('newest_hash', ''),
@@ -1398,7 +1399,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 108$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 109$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -3370,6 +3371,20 @@ end;
 $$;
 $file$;
 
+-- sql/jobs/needs_outcome.sql
+execute $file$
+-- Returns whether only its holder can tell if the scheduled run under this token has succeeded. That is false
+-- once the run has a stored success or failure, and for a run that is `exactly_once`.
+create or replace function fencegate.needs_outcome(fence text, token text) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+    return not fencegate.has_succeeded(fence, token)
+       and fencegate.known_failure(fence, fencegate.token_hash(token)) is null;
+end;
+$$;
+$file$;
+
 -- sql/jobs/open_access.sql
 execute $file$
 -- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have
@@ -3581,6 +3596,9 @@ $file$;
 execute $file$
 -- Says why a job did not get its fence: `done`, `superseded`, `running` or `failed`, and a sentence for the log.
 -- Pass the time and `backfill` of fencegate.acquire_once_for, and neither after an acquisition with `once`.
+--
+-- `running` does not say that the holder runs this time. The sentence does, and so does `scheduled_for` in
+-- the view fencegate.fences.
 create or replace function fencegate.skip_reason(
     fence text, scheduled_for timestamptz default null, backfill boolean default false,
     out reason text, out detail text
@@ -3615,13 +3633,20 @@ begin
                     else '. To catch up, use backfill' end;
         return;
     end if;
-    select f.number, f.held, f.label, f.reserved_until into state from fencegate.fences f
-     where f.name = fence collate "C";
+    select f.number, f.held, f.label, f.reserved_until, f.scheduled_for into state
+      from fencegate.fences f where f.name = fence collate "C";
     period_end := to_char(timezone('UTC', state.reserved_until), form);
     if state.held or (state.reserved_until > fencegate.clock()) is not true then
         -- Also if the holder has left since the acquisition.
         reason := 'running';
-        detail := format('%s is running elsewhere', fence) || coalesce(': ' || nullif(state.label, ''), '');
+        detail := case when scheduled_for is null or state.held and state.scheduled_for = scheduled_for
+                       then format('%s is running elsewhere', fence)
+                       else format('%s was not run for %s, which is still due. ', fence, time_text) || case
+                           when state.held is not true then 'Its fence was not free'
+                           when state.scheduled_for is null then 'Another client holds its fence'
+                           else format('The run for %s holds its fence',
+                                       to_char(timezone('UTC', state.scheduled_for), form)) end end
+            || coalesce(': ' || case when state.held then nullif(state.label, '') end, '');
     elsif scheduled_for is not null then
         -- That run says nothing about this time.
         reason := 'running';
@@ -4281,10 +4306,11 @@ $$;
 -- other than 0 a failure.
 --
 -- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the
--- result is false.
+-- result is false. A call with neither `failed` nor `exit_code` may come from a `finally`, so it never stores
+-- a success: it raises ZF009 where fencegate.needs_outcome.
 create or replace function fencegate.release(
     fence text, token text, end_writers boolean default true, unused boolean default false,
-    failed boolean default false, exit_code int default null, job boolean default false
+    failed boolean default null, exit_code int default null, job boolean default false
 ) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
@@ -4301,6 +4327,11 @@ begin
         end if;
     end if;
     if unused is not true and fencegate.is_running(fence, token) then
+        if failed is null and exit_code is null and fencegate.needs_outcome(fence, token) then
+            raise exception 'fence "%": the release of a scheduled run must state its outcome: pass '
+                            'failed => false after a success, or failed => true', fence
+                using errcode = 'ZF009', hint = 'The lease is still held, and nothing was recorded.';
+        end if;
         if not end_writers and fencegate.left_open(fence, token, waits_for_readers => true) is not null then
             perform fencegate.refuse_release(fence);
         end if;
@@ -9314,7 +9345,7 @@ grant select on fencegate.scheduled_runs to public;
 
 -- These and the views call the following with the program's own rights.
 grant execute on function
-    fencegate.end_run_as_owner, fencegate.is_running, fencegate.left_open,
+    fencegate.end_run_as_owner, fencegate.is_running, fencegate.left_open, fencegate.needs_outcome,
     fencegate.is_completed, fencegate.is_far_ahead, fencegate.is_scheduled_run, fencegate.require_scheduled_time
 to public;
 $file$;

@@ -8,6 +8,6 @@ grant select on fencegate.scheduled_runs to public;
 
 -- These and the views call the following with the program's own rights.
 grant execute on function
-    fencegate.end_run_as_owner, fencegate.is_running, fencegate.left_open,
+    fencegate.end_run_as_owner, fencegate.is_running, fencegate.left_open, fencegate.needs_outcome,
     fencegate.is_completed, fencegate.is_far_ahead, fencegate.is_scheduled_run, fencegate.require_scheduled_time
 to public;

@@ -1,5 +1,8 @@
 -- Says why a job did not get its fence: `done`, `superseded`, `running` or `failed`, and a sentence for the log.
 -- Pass the time and `backfill` of fencegate.acquire_once_for, and neither after an acquisition with `once`.
+--
+-- `running` does not say that the holder runs this time. The sentence does, and so does `scheduled_for` in
+-- the view fencegate.fences.
 create or replace function fencegate.skip_reason(
     fence text, scheduled_for timestamptz default null, backfill boolean default false,
     out reason text, out detail text
@@ -34,13 +37,20 @@ begin
                     else '. To catch up, use backfill' end;
         return;
     end if;
-    select f.number, f.held, f.label, f.reserved_until into state from fencegate.fences f
-     where f.name = fence collate "C";
+    select f.number, f.held, f.label, f.reserved_until, f.scheduled_for into state
+      from fencegate.fences f where f.name = fence collate "C";
     period_end := to_char(timezone('UTC', state.reserved_until), form);
     if state.held or (state.reserved_until > fencegate.clock()) is not true then
         -- Also if the holder has left since the acquisition.
         reason := 'running';
-        detail := format('%s is running elsewhere', fence) || coalesce(': ' || nullif(state.label, ''), '');
+        detail := case when scheduled_for is null or state.held and state.scheduled_for = scheduled_for
+                       then format('%s is running elsewhere', fence)
+                       else format('%s was not run for %s, which is still due. ', fence, time_text) || case
+                           when state.held is not true then 'Its fence was not free'
+                           when state.scheduled_for is null then 'Another client holds its fence'
+                           else format('The run for %s holds its fence',
+                                       to_char(timezone('UTC', state.scheduled_for), form)) end end
+            || coalesce(': ' || case when state.held then nullif(state.label, '') end, '');
     elsif scheduled_for is not null then
         -- That run says nothing about this time.
         reason := 'running';

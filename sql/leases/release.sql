@@ -64,10 +64,11 @@ $$;
 -- other than 0 a failure.
 --
 -- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the
--- result is false.
+-- result is false. A call with neither `failed` nor `exit_code` may come from a `finally`, so it never stores
+-- a success: it raises ZF009 where fencegate.needs_outcome.
 create or replace function fencegate.release(
     fence text, token text, end_writers boolean default true, unused boolean default false,
-    failed boolean default false, exit_code int default null, job boolean default false
+    failed boolean default null, exit_code int default null, job boolean default false
 ) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
@@ -84,6 +85,11 @@ begin
         end if;
     end if;
     if unused is not true and fencegate.is_running(fence, token) then
+        if failed is null and exit_code is null and fencegate.needs_outcome(fence, token) then
+            raise exception 'fence "%": the release of a scheduled run must state its outcome: pass '
+                            'failed => false after a success, or failed => true', fence
+                using errcode = 'ZF009', hint = 'The lease is still held, and nothing was recorded.';
+        end if;
         if not end_writers and fencegate.left_open(fence, token, waits_for_readers => true) is not null then
             perform fencegate.refuse_release(fence);
         end if;

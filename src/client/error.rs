@@ -123,6 +123,7 @@ impl ClientError {
             reason: problem.skip_reason?,
             detail: problem.detail.clone(),
             holder: None,
+            is_blocked: problem.blocked == Some(true),
         })
     }
 

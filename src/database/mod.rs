@@ -68,6 +68,9 @@ pub enum DatabaseError {
     /// Unlike after [`Self::Url`], the same pool works once the file is in place.
     #[error("the database URL cannot be used: {0}")]
     CertificateFile(String),
+    /// The release of a scheduled run has not stated whether the run has succeeded. Nothing was changed.
+    #[error("the release of a scheduled run must state its outcome, so the lease is still held")]
+    OutcomeRequired,
 }
 
 impl DatabaseError {
@@ -156,6 +159,7 @@ impl DatabaseError {
             Some(S::InsufficientPrivilege) => Self::NotPermitted(text),
             Some(S::UntranslatableCharacter) => Self::Untranslatable(text),
             Some(S::LockedElsewhere) => Self::LockedElsewhere(text),
+            Some(S::OutcomeRequired) => Self::OutcomeRequired,
             _ => Self::Refused(text),
         }
     }

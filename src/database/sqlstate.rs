@@ -99,6 +99,8 @@ sqlstates! {
     LockedElsewhere = "ZF007",
     /// An earlier transaction has completed the run.
     AlreadyCompleted = "ZF008",
+    /// The release of a scheduled run has not stated its outcome.
+    OutcomeRequired = "ZF009",
 }
 
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]

@@ -216,12 +216,6 @@ pub enum Release {
     Job(Outcome),
 }
 
-impl Release {
-    pub(crate) fn unused_if(is_unused: bool) -> Self {
-        if is_unused { Self::Unused } else { Self::Plain }
-    }
-}
-
 /// The condition of a [`TakeRequest`] on the fence's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TakeCondition {
@@ -377,6 +371,9 @@ pub trait Fences: Jobs + FenceAdmin {
     /// Releases a lease, so that its token can no longer write. Returns whether the token was current until
     /// then, and no failover or restore had broken its lease. Postgres also returns `false` if the caller
     /// reports a success for a scheduled run that has failed.
+    ///
+    /// # Errors
+    /// `DatabaseError::OutcomeRequired` if a [`Release::Plain`] would store the success of a scheduled run.
     ///
     /// # Cancel safety
     /// The lease may or may not be released.

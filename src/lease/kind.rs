@@ -90,7 +90,7 @@ impl Locks {
     }
 
     /// Acquires a lease of any kind without automatic renewal. A job that does not get its lease is skipped.
-    /// The plain release of a scheduled run stores its success, unless the run is `exactly_once`.
+    /// End a scheduled run with [`Locks::finish`].
     ///
     /// [`Locks::acquire_with`] describes the errors, and what a dropped future leaves behind.
     pub async fn acquire_grant_as(
@@ -103,9 +103,7 @@ impl Locks {
             LeaseKind::Plain => self.acquire_grant(fence, options).await.map(Ok),
             LeaseKind::Once(_) => match self.acquire_fence(fence, &AcquireParams { options, kind }).await {
                 // The fence is held, even if the reason cannot be read.
-                Err(held @ Error::Held { .. }) => {
-                    self.read_skip_reason(fence, None).await.map(Err).or(Err(held))
-                }
+                Err(held @ Error::Held { .. }) => self.read_skip_reason(fence).await.map(Err).or(Err(held)),
                 granted => granted.map(Ok),
             },
             LeaseKind::OnceFor(run) => self.acquire_run(fence, run, options).await,

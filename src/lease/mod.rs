@@ -60,7 +60,7 @@ use crate::{
     clock::Moment,
     error::{Error, Refusal},
     fence::{
-        Database, FencedTransaction, Isolation, Outcome, Verdict,
+        Database, FencedTransaction, Isolation, Outcome, Release, Verdict,
         claim::{Claim, Claims, LeaseState},
     },
     lock::Term,
@@ -555,7 +555,8 @@ impl LeaseProvider for Locks {
     }
 
     async fn release_lease(&self, fence: &FenceName, token: &Token) -> Result<(), Error> {
-        self.release(fence, token).await.map(drop)
+        let release = self.release_both_at_once(fence, token, Release::Plain);
+        release.await.map(drop)
     }
 
     async fn finish_lease(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<(), Error> {

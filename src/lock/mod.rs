@@ -50,7 +50,7 @@ use uuid::Uuid;
 
 #[doc(hidden)]
 pub use local_queue::{LocalQueues, Poll, QueuePlace};
-pub(crate) use request_timeout::with_request_timeout;
+pub(crate) use request_timeout::{request_timeout, with_request_timeout};
 pub use server_facts::{Facts, Server};
 
 use crate::{

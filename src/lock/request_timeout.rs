@@ -20,6 +20,6 @@ pub(super) fn caller_timeout() -> Option<Duration> {
 }
 
 /// Returns how long a request of the present caller may take.
-pub(super) fn request_timeout() -> Duration {
+pub(crate) fn request_timeout() -> Duration {
     caller_timeout().unwrap_or(DEFAULT_REQUEST_TIMEOUT)
 }

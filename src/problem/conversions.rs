@@ -88,6 +88,7 @@ impl From<crate::lease::Skip> for ApiError {
             skip.holder.is_some() || skip.reason == crate::lease::SkipReason::Running;
         error.0.holder = skip.holder.map(|holder| *holder);
         error.0.skip_reason = Some(skip.reason);
+        error.0.is_blocked = skip.is_blocked;
         error
     }
 }
@@ -108,6 +109,10 @@ impl From<DatabaseError> for ApiError {
             ),
             DatabaseError::TransactionTimeout => return Self::new(STATEMENT_CANCELLED, error.to_string()),
             DatabaseError::LockedElsewhere(text) => return Self::new(LOCK_EXTERNAL, text),
+            DatabaseError::OutcomeRequired => {
+                let advice = "send ?exit_code=0 after a success, or ?failed=true";
+                return Self::new(OUTCOME_REQUIRED, format!("{error}: {advice}"));
+            }
             DatabaseError::Untranslatable(_) => return Self::new(NAME_MALFORMED, error.to_string()),
             DatabaseError::Overloaded => (
                 STORE_BUSY,

@@ -43,6 +43,7 @@ struct ErrorParts {
     /// The client that holds the lock.
     holder: Option<LockHolder>,
     skip_reason: Option<SkipReason>,
+    is_blocked: bool,
     /// The column, the constraint and the SQLSTATE of an error about a row.
     violation: Violation,
     /// The index of the row that has failed in a bulk write of rows, and its line or element in the body.
@@ -69,6 +70,7 @@ impl ApiError {
             current: None,
             holder: None,
             skip_reason: None,
+            is_blocked: false,
             violation: Violation::default(),
             row_index: None,
             line: None,

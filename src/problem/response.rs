@@ -28,6 +28,7 @@ impl ApiError {
             current: parts.current.map(|number| number.to_string()),
             holder: parts.holder.as_ref().map(HolderInfo::from),
             skip_reason: parts.skip_reason,
+            blocked: parts.is_blocked.then_some(true),
             column: parts.violation.column.clone(),
             constraint: parts.violation.constraint.clone(),
             sqlstate: parts.violation.sqlstate.clone(),

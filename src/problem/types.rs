@@ -31,6 +31,7 @@ macro_rules! problem_types {
 problem_types! {
     // Constant, status, whether it is retryable, name, title.
     TOKEN_REQUIRED, PRECONDITION_REQUIRED, false, "token-required", "A fencing token is required";
+    OUTCOME_REQUIRED, BAD_REQUEST, false, "outcome-required", "The release must state the run's outcome";
     TOKEN_MALFORMED, BAD_REQUEST, false, "token-malformed", "The fencing token is malformed";
     TOKEN_STALE, PRECONDITION_FAILED, false, "token-stale", "The fencing token is stale";
     TOKEN_NOT_RENEWED, CONFLICT, true, "token-not-renewed", "The lease was not renewed since the database restarted";

@@ -70,6 +70,16 @@ func TestSkipAfterAFailedRunIsAWarning(t *testing.T) {
 	equal(t, strings.Contains(log.String(), f.sql("the last run of @ failed")), true)
 }
 
+func TestSkipIsAWarningUnlessTheHolderRunsThatTime(t *testing.T) {
+	f, log := parallel(t), &strings.Builder{}
+	f.locks.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	must(admin.Exec("select fencegate.acquire_once_for($1, '2026-12-26Z', '1 hour')", f.name))
+	equal(t, must(f.locks.OnceFor(t.Context(), f.name, "2026-12-26", nothing)), fencegate.RunningElsewhere)
+	equal(t, log.String(), "")
+	equal(t, must(f.locks.OnceFor(t.Context(), f.name, "2026-12-27", nothing)), fencegate.RunningElsewhere)
+	equal(t, strings.Contains(log.String(), "still due"), true)
+}
+
 func TestSupersededTimeIsAWarning(t *testing.T) {
 	f, log := parallel(t), &strings.Builder{}
 	f.locks.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn}))

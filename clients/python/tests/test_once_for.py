@@ -104,6 +104,19 @@ def test_only_a_skip_after_a_failure_is_a_warning(fence, caplog):
     assert [record.levelname for record in caplog.records if fence in record.message] == ["WARNING", "INFO"]
 
 
+def test_skip_is_a_warning_unless_the_holder_runs_that_time(
+    fence: str, sql: Sql, caplog: pytest.LogCaptureFixture
+) -> None:
+    locks = Client(URL)
+    sql("select fencegate.acquire_once_for(%s, '2026-12-26Z', '1 h')", fence)
+    sql("select fencegate.acquire(%s, '1 h')", fence + "plain")
+    with caplog.at_level(logging.INFO, "fencegate"):
+        for name, day in (fence, DAY), (fence, "2026-12-27"), (fence + "plain", DAY):
+            assert locks.once_for(name, day, pytest.fail).reason == "running"
+    levels = [record.levelname for record in caplog.records if fence in record.message]
+    assert levels == ["INFO", "WARNING", "WARNING"]
+
+
 def test_superseded_time_is_a_warning(fence: str, caplog: pytest.LogCaptureFixture) -> None:
     locks = Client(URL)
     locks.once_for(fence, DAY, list)

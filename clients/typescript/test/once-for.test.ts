@@ -140,6 +140,17 @@ test('a time that is ambiguous or none gets an error that says why', async () =>
   await assert.rejects(locks.onceFor([fence()] as never, 0, never), /^TypeError: .*one lock/)
 })
 
+test('a skip is a warning unless the holder runs that time', async (t) => {
+  const warnings = warningsOf(t)
+  const name = fence()
+  await one("select fencegate.acquire_once_for($1, '2026-12-26Z', '1 h')", [name])
+  for (const day of ['2026-12-26', '2026-12-27']) {
+    assert.deepEqual(await locks.onceFor(name, day, never), { ran: false, reason: 'running' })
+  }
+  await until(() => warnings.length > 0)
+  assert.match(warnings.join('\n'), /^skipped a run: .* was not run for 2026-12-27.*still due.*$/)
+})
+
 test('once tells why it skips, and warns after a failed run', async (t) => {
   const warnings = warningsOf(t)
   const [good, bad] = [fence(), fence()]

@@ -119,6 +119,13 @@ pub fn is_outcome_unknown(error: &anyhow::Error) -> bool {
         || error.downcast_ref().is_some_and(ClientError::is_outcome_unknown)
 }
 
+/// Returns whether the release of a scheduled run was rejected, because it has not stated the outcome.
+pub fn is_outcome_required(error: &anyhow::Error) -> bool {
+    let problem = error.downcast_ref().and_then(ClientError::problem);
+    problem.is_some_and(|problem| problem.name() == "outcome-required")
+        || matches!(database_error(error), Some(DatabaseError::OutcomeRequired))
+}
+
 /// Returns the database's error among the causes of an error.
 pub fn database_error(error: &anyhow::Error) -> Option<&DatabaseError> {
     error.chain().find_map(as_database_error)

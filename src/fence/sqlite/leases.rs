@@ -256,6 +256,10 @@ impl SqliteFences {
         } else {
             Verdict::without_reason(was_held, outcome)
         };
+        // It may come from a `finally`. Without a commit, the verdict is not stored.
+        if is_scheduled_run && release == Release::Plain && was_held && verdict == Verdict::Returned {
+            return Err(DatabaseError::OutcomeRequired.into());
+        }
         let ended = if was_current {
             present
         } else {

@@ -1,7 +1,7 @@
 //! The options with which a release reports how its job has ended.
 //!
 //! These options belong in the query. But an acquisition has its options in the body, so clients send these
-//! there, too. If the body were ignored, a failed job would count as done.
+//! there, too. If the body were ignored, a failure would go unrecorded.
 
 use std::sync::Arc;
 
@@ -42,8 +42,7 @@ impl ReleaseOptions {
         self.unused == Some(true)
     }
 
-    /// Returns the reported outcome, or `None` if the lease was unused or none was reported. For a scheduled
-    /// run, a release without any option counts as a success.
+    /// Returns the reported outcome, or `None` if the lease was unused or none was reported.
     pub fn outcome(&self) -> Option<Outcome> {
         let exit_code = self.exit_code;
         if self.is_unused() {

@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     fence::{RunRequest, ScheduledTime, ScheduledTimeError},
     lease::{AcquireOptions, Lease, LeaseGrant, Locks, OuterLeases, context, outages::is_outage},
-    lock::{Poll, admission},
+    lock::{Poll, admission, request_timeout},
     name::{FenceName, NameError},
     retry::Backoff,
 };
@@ -23,6 +23,10 @@ use crate::{
 /// usually succeeds.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// A run has its lock before step 3 stores its time. So a client that does not wait gives a holder without a
+/// time this long, before it reports that no client runs the job.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Locks {
     /// Acquires the lease for a scheduled run, as [`Locks::once_for`] does, but leaves it to you to run the
@@ -102,6 +106,9 @@ impl Locks {
         options: AcquireOptions,
     ) -> Result<Result<LeaseGrant, Skip>, Error> {
         let give_up = Moment::now() + options.wait;
+        // A gateway has to respond within its own timeout.
+        let begin_timeout = BEGIN_TIMEOUT.min(request_timeout() / 2);
+        let (may_look_again, mut last_look) = (options.wait.is_zero(), None);
         let options = AcquireOptions {
             wait: Duration::ZERO,
             ..options
@@ -114,7 +121,18 @@ impl Locks {
                 return Ok(Err(skip));
             }
             if is_last {
-                return Ok(Err(self.read_skip_reason(fence, Some(run.time)).await?));
+                let found = self.fences.fence(fence).await?;
+                let is_settled = found.as_ref().is_some_and(|found| {
+                    found.is_held && found.scheduled_for.is_some() || found.reserved_for.is_some()
+                });
+                let last_look = *last_look.get_or_insert(Moment::now() + begin_timeout);
+                if is_settled || !may_look_again || last_look.has_passed() {
+                    return Ok(Err(self.explain_skip(fence, Some(run.time), found).await?));
+                }
+                let pause = pauses.next_pause();
+                Poll::default().pause(pause.min(last_look.remaining())).await;
+                is_last = false;
+                continue;
             }
             if let Some(grant) = self.try_run(fence, run, &options).await? {
                 return Ok(Ok(grant));

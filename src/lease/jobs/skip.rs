@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{Error, LockHolder},
-    fence::{Ending, RunRequest, RunState, ScheduledTime},
+    fence::{Ending, Fence, RunRequest, RunState, ScheduledTime},
     lease::Locks,
     name::{FenceName, NameError},
 };
@@ -18,6 +18,7 @@ pub struct Skip {
     pub(crate) reason: SkipReason,
     pub(crate) detail: String,
     pub(crate) holder: Option<Box<LockHolder>>,
+    pub(crate) is_blocked: bool,
 }
 
 /// The reason why a run of a job was skipped.
@@ -30,7 +31,7 @@ pub enum SkipReason {
     /// period has succeeded.
     Done,
     /// Another client holds the fence, and its run may still fail. `once_for` also gives this reason while
-    /// `once` reserves the fence.
+    /// `once` reserves the fence. [`Skip::is_blocked`] tells whether the holder runs the requested time.
     Running,
     /// The run that has reserved the current period did not succeed. Only `once` gives this reason.
     Failed,
@@ -52,11 +53,18 @@ impl Skip {
         self.reason
     }
 
+    /// Returns `true` if the scheduled time is still due, and no client is known to run it. For example,
+    /// yesterday's run or an operator holds the fence. The reason is then [`SkipReason::Running`].
+    pub fn is_blocked(&self) -> bool {
+        self.is_blocked
+    }
+
     fn done(fence: &FenceName, time: ScheduledTime) -> Self {
         Self {
             reason: SkipReason::Done,
             detail: format!("{fence} is done already: the run for {time} has succeeded"),
             holder: None,
+            is_blocked: false,
         }
     }
 
@@ -80,27 +88,43 @@ impl Skip {
             reason: SkipReason::Superseded,
             detail: format!("{fence} was not run for {time}: {cause}. {advice}"),
             holder: None,
+            is_blocked: false,
         }
     }
 
-    fn running(fence: &FenceName, holder: Option<LockHolder>) -> Self {
-        let label = holder
-            .as_ref()
-            .map(|holder| &holder.label)
-            .filter(|label| !label.is_empty());
-        let label = label.map(|label| format!(": {label}")).unwrap_or_default();
+    /// Describes a fence that was not free, and is not reserved. `found` is its present state.
+    fn running(fence: &FenceName, time: Option<ScheduledTime>, found: Option<&Fence>) -> Self {
+        let held = found.filter(|found| found.is_held);
+        let held_for = held.and_then(|held| held.scheduled_for);
+        let blocked_time = time.filter(|time| held_for != Some(*time));
+        let mut detail = match blocked_time {
+            None => format!("{fence} is running elsewhere"),
+            Some(time) => {
+                let cause = match (held, held_for) {
+                    (None, _) => "Its fence was not free".to_owned(),
+                    (Some(_), None) => "Another client holds its fence".to_owned(),
+                    (Some(_), Some(other)) => format!("The run for {other} holds its fence"),
+                };
+                format!("{fence} was not run for {time}, which is still due. {cause}")
+            }
+        };
+        if let Some(held) = held.filter(|held| !held.label.is_empty()) {
+            detail += &format!(": {}", held.label);
+        }
         Self {
             reason: SkipReason::Running,
-            detail: format!("{fence} is running elsewhere{label}"),
-            holder: holder.map(Box::new),
+            detail,
+            holder: held.and_then(Fence::holder).map(Box::new),
+            is_blocked: blocked_time.is_some(),
         }
     }
 
     /// Logs the skip. It is a warning if no client has done the work or is doing it.
     pub(super) fn log(&self, fence: &FenceName) {
-        match self.reason {
-            SkipReason::Failed | SkipReason::Superseded => tracing::warn!(%fence, "skipped: {self}"),
-            _ => tracing::info!(%fence, "skipped: {self}"),
+        if self.is_blocked || matches!(self.reason, SkipReason::Failed | SkipReason::Superseded) {
+            tracing::warn!(%fence, "skipped: {self}");
+        } else {
+            tracing::info!(%fence, "skipped: {self}");
         }
     }
 }
@@ -121,7 +145,7 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let fence = fence.try_into().map_err(Into::into)?;
-        self.call(move |locks| async move { locks.read_skip_reason(&fence, None).await })
+        self.call(move |locks| async move { locks.read_skip_reason(&fence).await })
             .await
     }
 
@@ -141,18 +165,25 @@ impl Locks {
         })
     }
 
-    /// Returns why the fence is not free, for a run with this scheduled time or with `once`.
-    pub(in crate::lease) async fn read_skip_reason(
+    /// Returns why the fence is not free, for a run with `once`.
+    pub(in crate::lease) async fn read_skip_reason(&self, fence: &FenceName) -> Result<Skip, Error> {
+        let found = self.fences.fence(fence).await?;
+        self.explain_skip(fence, None, found).await
+    }
+
+    /// Returns why a fence in this state is not free, for a run with this scheduled time or with `once`.
+    pub(super) async fn explain_skip(
         &self,
         fence: &FenceName,
         time: Option<ScheduledTime>,
+        found: Option<Fence>,
     ) -> Result<Skip, Error> {
-        let Some(found) = self.fences.fence(fence).await? else {
-            return Ok(Skip::running(fence, None));
+        let Some(found) = found else {
+            return Ok(Skip::running(fence, time, None));
         };
         let Some(reserved_for) = found.reserved_for.filter(|_| !found.is_held) else {
             // The reason is `Running` even if the holder has released the fence since our attempt.
-            return Ok(Skip::running(fence, found.holder()));
+            return Ok(Skip::running(fence, time, Some(&found)));
         };
         let history = self.fences.history(fence, None, 1).await?;
         let has_failed = history
@@ -181,6 +212,7 @@ impl Locks {
             reason,
             detail,
             holder,
+            is_blocked: time.is_some(),
         })
     }
 }

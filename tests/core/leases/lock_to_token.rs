@@ -528,7 +528,8 @@ async fn failed_exchange_releases_the_lock_unless_the_caller_will_repeat_it() {
     }
 }
 
-/// Lock and token are released at the same time, so the next client may have the fence before the database handles the release.
+/// The lock and the token of an unused lease are released at the same time, as those of a `Lease` are. So the
+/// next client may have the fence before the database handles the release.
 #[tokio::test]
 async fn release_leaves_a_faster_successor_alone() {
     for backend in backends().await {
@@ -536,7 +537,7 @@ async fn release_leaves_a_faster_successor_alone() {
         let acquire = async || locks.acquire_grant(&name("f"), options()).await.unwrap().token;
         let (old, next) = (acquire().await, acquire().await);
         assert!(
-            locks.release(&name("f"), &old).await.unwrap(),
+            locks.release_as(&name("f"), &old, true).await.unwrap(),
             "it had the lock until then"
         );
         backend.put("f", &old, "k", "old").await.unwrap_err();

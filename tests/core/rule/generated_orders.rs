@@ -44,7 +44,7 @@ const HANDOVERS: &[&str] = &[
             fencegate.replace_tokens('{FENCE}', '{null}', array[s.number + 1], array[s.server_run],
                                      array[s.generation], '{etcd}', '{null}', array[nonce], '{1 h}')",
     "select fencegate.replace_tokens('{FENCE}', '{TOKEN}', null, null, null, null, null, null)",
-    "select fencegate.release('FENCE', 'TOKEN')",
+    "select fencegate.release('FENCE', 'TOKEN', failed => false)",
     "select fencegate.release('FENCE', 'TOKEN', exit_code => 0)",
     "select fencegate.force_release('FENCE')",
     "select fencegate.delete_idle_fences('0 s')",

@@ -8,7 +8,8 @@ use crate::{
 };
 
 on_every_store! {
-    job_is_done_unless_its_release_says_otherwise
+    job_is_done_only_if_its_release_says_so
+    release_without_an_outcome_is_rejected
 }
 
 async fn begin_job(client: &HttpClient, job: &str) -> HttpResponse {
@@ -25,7 +26,7 @@ async fn is_done(client: &HttpClient, job: &str) -> bool {
     }
 }
 
-async fn job_is_done_unless_its_release_says_otherwise(backend: GatewayBackend) {
+async fn job_is_done_only_if_its_release_says_so(backend: GatewayBackend) {
     let client = backend.client().await;
     // The query, the body, whether the job is done, and the header `Run-Succeeded`.
     let cases = [
@@ -34,10 +35,6 @@ async fn job_is_done_unless_its_release_says_otherwise(backend: GatewayBackend) 
         ("", r#"{"exit_code": 3}"#, false, Some("false")),
         ("", r#"{"unused": true}"#, false, None),
         ("", r#"{"exit_code": 0, "failed": false}"#, true, Some("true")),
-        ("", r#"{"failed": null, "exit_code": null}"#, true, None),
-        ("", "", true, None),
-        ("", "{}", true, None),
-        ("", "null", true, None),
         ("failed=false", r#"{"failed": true}"#, false, Some("false")),
         ("failed=true", r#"{"failed": false}"#, false, Some("false")),
         ("failed=true", "the log of the job", false, Some("false")),
@@ -66,6 +63,27 @@ async fn assert_still_running(client: &HttpClient, token: &str) {
     "#;
     client.exchange([("token", token)], table).await;
     assert!(!is_done(client, "job").await);
+}
+
+async fn release_without_an_outcome_is_rejected(backend: GatewayBackend) {
+    let client = backend.client().await;
+    let token = begin_job(&client, "job").await.token();
+    for body in ["", "{}", "null", r#"{"failed": null, "exit_code": null}"#] {
+        let release = client.request("DELETE", &lease("job")).token(&token);
+        let problem = release.body(body.to_owned()).await.expect(400).json();
+        assert_eq!(problem["type"], "urn:fencegate:problem:outcome-required");
+        assert!(problem["detail"].as_str().unwrap().contains("?exit_code=0"));
+    }
+    assert_still_running(&client, &token).await;
+
+    let token = begin_job(&client, "completed").await.token();
+    let complete = json!([{"op": "complete", "fence": "completed"}]);
+    client
+        .transact(json!({"completed": token}), complete)
+        .await
+        .expect(200);
+    client.release("completed", &token).await.expect(204);
+    assert!(is_done(&client, "completed").await);
 }
 
 #[tokio::test]

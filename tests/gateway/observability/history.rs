@@ -117,7 +117,7 @@ async fn skipped_job_is_told_why(backend: GatewayBackend) {
         release.token(token).await.expect(204);
     };
     let day = json!({"once_for": "2026-12-26"});
-    for query in ["failed=true", "exit_code=3", "unused=true", ""] {
+    for query in ["failed=true", "exit_code=3", "unused=true", "exit_code=0"] {
         let token = client.lease("a", day.clone()).await.token();
         assert_eq!(reason("a", &day).await, json!(["running", true]));
         release("a", &token, query).await;

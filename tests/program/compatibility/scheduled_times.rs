@@ -45,7 +45,9 @@ async fn run_that_began_before_the_upgrade_stores_its_time() {
     let terminal = Terminal::new();
     terminal.run(&format!("fencegate migrate --store {}", server.url()));
     session
-        .must(&format!("select fencegate.release('daily', '{token}')"))
+        .must(&format!(
+            "select fencegate.release('daily', '{token}', failed => false)"
+        ))
         .await;
     let done = "select count(*) from fencegate.scheduled_runs where fence = 'daily'";
     assert_eq!(session.text(done).await, "2");

@@ -16,14 +16,20 @@ const (
 	// The pauses of a wait for a run elsewhere double from the first to the longest.
 	firstJobPause, longestJobPause = 50 * time.Millisecond, time.Second
 
-	selectSkipReason    = "select reason, detail from fencegate.skip_reason($1::text)"
-	selectSkipReasonFor = `select reason, detail from fencegate.skip_reason(
-		$1::text, fencegate.scheduled_time($2::text), backfill => $3::text::boolean)`
+	selectSkipReason    = "select reason, detail, 'false' from fencegate.skip_reason($1::text)"
+	selectSkipReasonFor = `select reason, detail, (reason = 'running' and not exists (
+			select from fencegate.fences where name = $1::text and held and scheduled_for = wanted))::text
+		from fencegate.scheduled_time($2::text) wanted,
+			fencegate.skip_reason($1::text, wanted, backfill => $3::text::boolean)`
 )
 
 // Skip says why a job has got no lease: as a word of fencegate.skip_reason, and as a sentence. The reason is
 // empty if its lookup has failed.
-type Skip struct{ Reason, Detail string }
+type Skip struct {
+	Reason, Detail string
+	// IsBlocked means that the scheduled time is still due, and the holder does not run it.
+	IsBlocked bool
+}
 
 // AcquireJob returns the lease for a request with Once or ScheduledFor, or else why the job is skipped. With
 // WaitForRun, it polls while the job is running elsewhere.
@@ -113,5 +119,5 @@ func (s *Service) querySkip(ctx context.Context, request *Request) Skip {
 	if err != nil {
 		return Skip{Detail: "unknown: " + err.Error()}
 	}
-	return Skip{row[0], row[1]}
+	return Skip{row[0], row[1], row[2] == "true"}
 }

@@ -29,9 +29,11 @@ const (
 		   and h.outcome <> 'released' and not (h.outcome = 'failed' and %t))`
 )
 
+// The release of a scheduled run must state a success, too.
 var outcomeArguments = map[lease.Outcome]string{
-	lease.Failed: ", failed => true",
-	lease.Unused: ", unused => true",
+	lease.Succeeded: ", failed => false",
+	lease.Failed:    ", failed => true",
+	lease.Unused:    ", unused => true",
 }
 
 // releaser releases the leases of this process. It repeats a release in the background after an outage, or

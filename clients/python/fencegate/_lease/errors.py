@@ -40,9 +40,11 @@ class LockHeld(Error, TimeoutError):
 class Skipped(LockHeld):
     """A job did not get its lock."""
 
-    def __init__(self, detail: str, reason: SkipReason | None = None) -> None:
+    def __init__(self, detail: str, reason: SkipReason | None = None, *, is_blocked: bool = False) -> None:
         super().__init__(detail)
         self.reason = reason
+        # The scheduled time is still due, and the holder does not run it.
+        self.is_blocked = is_blocked
 
     @property
     def is_final(self) -> bool:

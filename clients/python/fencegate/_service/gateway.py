@@ -340,7 +340,7 @@ def _refusal(acquisition: Acquisition, answer: Answer) -> LockHeld:
     detail = answer.body.get("detail")
     if not acquisition.options.may_skip:
         return LockHeld(f"{acquisition.lock_held()}: {detail}")
-    return Skipped(str(detail), answer.body.get("skip_reason"))
+    return Skipped(str(detail), answer.body.get("skip_reason"), is_blocked=bool(answer.body.get("blocked")))
 
 
 def _failure(acquisition: Acquisition, answer: Answer) -> Error:

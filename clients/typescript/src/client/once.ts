@@ -32,7 +32,7 @@ export interface Job {
 export async function runOrSkip<T>(job: Job, run: (lease: Lease) => Promise<T>): Promise<Once<T>> {
   const lease = await acquireThroughOutage(job)
   if (!(lease instanceof JobSkipped)) return { ran: true, value: await run(lease) }
-  const { reason, message, detail, isFinal } = lease
+  const { reason, message, detail, isFinal, isBlocked } = lease
   if (job.wait > 0 && !isFinal) throw new LockHeld([job.name], undefined, `${detail}. Try again later`)
   if (!isFinal && (await job.mayHoldUnknowingly())) {
     throw new Error(
@@ -40,7 +40,7 @@ export async function runOrSkip<T>(job: Job, run: (lease: Lease) => Promise<T>):
         'Retry the job after its ttl',
     )
   }
-  if (reason === 'failed' || reason === 'superseded') warn(message)
+  if (isBlocked || reason === 'failed' || reason === 'superseded') warn(message)
   else log('%s', message)
   return { ran: false, ...(reason && { reason }) }
 }

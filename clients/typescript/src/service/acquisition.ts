@@ -33,9 +33,11 @@ const SKIP_REASONS: readonly SkipReason[] = ['done', 'superseded', 'running', 'f
 export class JobSkipped extends Error {
   readonly reason: SkipReason | undefined
   readonly detail: string
+  /** The scheduled time is still due, and the holder does not run it. */
+  readonly isBlocked: boolean
 
   /** There is no reason if its lookup has failed, here or in a gateway. */
-  constructor(names: readonly string[], reason?: unknown, detail?: unknown) {
+  constructor(names: readonly string[], reason?: unknown, detail?: unknown, isBlocked = false) {
     const known = SKIP_REASONS.find((each) => each === reason)
     // The detail has the label of another client.
     const text = printable(
@@ -44,6 +46,7 @@ export class JobSkipped extends Error {
     super(`skipped a run: ${text}`)
     this.reason = known
     this.detail = text
+    this.isBlocked = isBlocked
   }
 
   /** Whether waiting for a run elsewhere would change nothing. */

@@ -149,7 +149,8 @@ export class GatewayLeases implements LeaseProvider {
         if (!isProblem(error, HELD)) throw error
         const isExternal = error.problem === 'lock-external'
         const reason = isExternal ? 'running' : error.skipReason
-        const skip = request.job && new JobSkipped([name], reason, error.detail)
+        const isBlocked = isExternal ? request.job?.scheduledTime !== undefined : error.details['blocked']
+        const skip = request.job && new JobSkipped([name], reason, error.detail, isBlocked === true)
         if (skip && (skip.isFinal || waiter.remaining === 0)) throw skip
         if (waiter.remaining === 0) {
           throw isExternal ? new LockHeld([name], undefined, error.message) : heldBy([name], [error.holder])

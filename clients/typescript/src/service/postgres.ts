@@ -51,9 +51,10 @@ const END_RUN = `select verdict, reason, detail, current_setting('synchronous_st
     failed => $3::text::bool, called_complete => $4::text::bool, end_writers => $5::text::bool)`
 
 /** Of several fences, a failed one matters most. One that is free counts as `running`, so these come last. */
-const SKIP_REASON = `select reason, detail
-  from unnest($1::text::text[]) fence, fencegate.skip_reason(fence,
-    case when $2::text is not null then fencegate.scheduled_time($2) end, backfill => $3::text::bool)
+const SKIP_REASON = `select reason, detail, case when reason = 'running' and wanted is not null and not exists (
+    select from fencegate.fences where name = fence and held and scheduled_for = wanted) then 'blocked' end
+  from (select case when $2::text is not null then fencegate.scheduled_time($2) end) job (wanted),
+    unnest($1::text::text[]) fence, fencegate.skip_reason(fence, wanted, backfill => $3::text::bool)
   order by array_position('{failed,superseded,done,running}', reason) limit 1`
 
 /** Postgres did not grant the lease. */
@@ -289,8 +290,8 @@ export class PostgresLeases implements LeaseProvider {
     const values = [arrayOf(names), job?.scheduledTime ?? null, String(job?.backfill ?? false)]
     const lookup = this.#connections.queryWithRetry({ text: SKIP_REASON, values, lane: 'acquire' })
     // The job is skipped even if its reason stays unknown.
-    const reason = (await lookup.catch(ignore))?.row ?? []
-    return new JobSkipped(names, ...reason)
+    const [reason, detail, blocked] = (await lookup.catch(ignore))?.row ?? []
+    return new JobSkipped(names, reason, detail, blocked === 'blocked')
   }
 
   /** Leaves the queue. The lock may be granted all the same. */

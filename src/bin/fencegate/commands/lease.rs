@@ -13,7 +13,7 @@ use super::status::format_fences;
 use crate::{
     args::{BackendArgs, NO_TOKEN, TokenArgs, values},
     backend::Backend,
-    exit_status::{ExitStatus, Failure, is_outcome_unknown},
+    exit_status::{ExitStatus, Failure, is_outcome_required, is_outcome_unknown},
     output::{
         OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, OutputArgs, describe_holder, fields, format_milliseconds,
         format_time, note, write_stdout,
@@ -237,10 +237,17 @@ impl ReleaseCommand {
             self.token.read_if_given()?
         };
         let backend = self.backend.connect_existing().await?;
-        if let Some(token) = &token
-            && backend.release(fence, token).await?
-        {
-            return self.print_released();
+        if let Some(token) = &token {
+            match backend.release(fence, token).await {
+                Ok(true) => return self.print_released(),
+                Ok(false) => {}
+                Err(error) if is_outcome_required(&error) => usage_error(&format!(
+                    "{fence} was not released, because a scheduled run must state its outcome. Under \
+                     `fencegate run`, exit with 0 after a success, and leave the release to it. Otherwise \
+                     release with ?exit_code=0 over HTTP, or call fencegate.end_run in SQL"
+                )),
+                Err(error) => return Err(error),
+            }
         }
         let found = backend.fence(fence).await;
         let is_unknown = match (&found, &backend) {

@@ -7,8 +7,8 @@ mod verdicts;
 use std::time::Duration;
 
 use fencegate::{
-    AcquireOptions, Ending, Error, Lease, Locks, Outcome, Run, RunOptions, ScheduledTime, SkipReason,
-    internal::lease::LeaseKind,
+    AcquireOptions, DatabaseError, Ending, Error, Lease, Locks, Outcome, Run, RunOptions, ScheduledTime,
+    SkipReason, internal::lease::LeaseKind,
 };
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -113,7 +113,7 @@ async fn time_is_checked_again_under_the_lease() {
     let (mut first, mut second) = (backend.session().await, backend.session().await);
     let acquire = "select fencegate.acquire_once_for('nightly', '2026-12-26Z')";
     let release = format!(
-        "select fencegate.release('nightly', '{}')",
+        "select fencegate.release('nightly', '{}', failed => false)",
         first.text(acquire).await
     );
     let pid = second.text("select pg_backend_pid()").await.parse().unwrap();
@@ -133,7 +133,7 @@ async fn each_time_succeeds_once_among_rivals() {
     }
 }
 
-/// A plain release sends both at the same time, and the lock may be faster.
+/// The lock may expire or be deleted before the token is released.
 #[tokio::test]
 async fn run_is_not_overtaken_between_the_releases_of_its_etcd_lock_and_its_token() {
     let backend = Backend::postgres_and_etcd().await;
@@ -152,8 +152,69 @@ async fn run_is_not_overtaken_between_the_releases_of_its_etcd_lock_and_its_toke
         .await
         .unwrap();
     assert_eq!(run(locks, DAY).await, Some(SkipReason::Running));
-    locks.release(&fence, &grant.token).await.unwrap();
+    locks
+        .finish(&fence, &grant.token, Outcome::Succeeded)
+        .await
+        .unwrap();
     assert_eq!(run(locks, DAY).await, Some(SkipReason::Done));
+}
+
+#[tokio::test]
+async fn release_without_an_outcome_changes_nothing_also_with_etcd() {
+    for backend in [Backend::sqlite().await, Backend::postgres_and_etcd().await] {
+        let (locks, fence) = (&backend.locks, name("nightly"));
+        let lease = begin(locks, DAY).await;
+        let rejected = locks.release(&fence, lease.token()).await;
+        assert!(
+            matches!(rejected, Err(Error::Database(DatabaseError::OutcomeRequired))),
+            "{rejected:?}"
+        );
+        let rival = locks.try_acquire("nightly", CONDITION_TIMEOUT).await;
+        assert!(matches!(rival, Err(Error::Held { .. })));
+        lease.finish(Outcome::FAILED).await.unwrap();
+        assert_eq!(run(locks, DAY).await, None);
+    }
+}
+
+#[tokio::test]
+async fn release_in_sql_stores_only_a_stated_success() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    // The arguments of the acquisition and of the release, the release's error, and the state of the time.
+    let cases = [
+        ("", "", Some("ZF009"), "due"),
+        ("", ", job => true, end_writers => false", Some("ZF009"), "due"),
+        ("", ", failed => true", None, "due"),
+        ("", ", failed => false", None, "done"),
+        ("", ", exit_code => 0", None, "done"),
+        (", exactly_once => true", "", None, "due"),
+    ];
+    for (job, (options, outcome, error, state)) in cases.into_iter().enumerate() {
+        let acquire = format!("select fencegate.acquire_once_for('{job}', '{DAY}Z', '1 h'{options})");
+        let token = session.text(&acquire).await;
+        let release = format!("select fencegate.release('{job}', '{token}'{outcome})");
+        assert_eq!(session.run(&release).await.err().as_deref(), error, "{release}");
+        let found = format!(
+            "select fencegate.run_state(name, '{DAY}Z') || ' ' || held from fencegate.fences where name = '{job}'"
+        );
+        assert_eq!(session.text(&found).await, format!("{state} {}", error.is_some()));
+    }
+}
+
+#[tokio::test]
+async fn time_is_blocked_unless_the_holder_runs_it() {
+    for backend in backends().await {
+        let locks = &backend.locks;
+        let _holder = begin(locks, DAY).await;
+        for (time, is_blocked) in [(DAY, false), ("2026-12-27", true)] {
+            let attempt = locks.acquire_once_for("nightly", time, RunOptions::new());
+            let skip = attempt.await.unwrap().err().unwrap();
+            assert_eq!(
+                (skip.reason(), skip.is_blocked()),
+                (SkipReason::Running, is_blocked)
+            );
+        }
+    }
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ const BILLS: &str = "select count(*) from bill";
 enum Step {
     Complete,
     LoseLease,
-    /// A release without an outcome.
+    /// A release without an outcome, which is rejected if it would store a success.
     Release,
 }
 
@@ -39,7 +39,7 @@ async fn both_databases_give_the_same_verdicts_and_repeat_them() {
         (&[], fails, [Verdict::WorkFailed; 2]),
         (&[LoseLease], returns, [Verdict::LeaseLost; 2]),
         (&[LoseLease], fails, [Verdict::WorkFailed; 2]),
-        (&[Release], returns, [Verdict::Returned, Verdict::NotCompleted]),
+        (&[Release], fails, [Verdict::WorkFailed, Verdict::NotCompleted]),
         (&[Complete], returns, [Verdict::Completed; 2]),
         (&[Complete], fails, [Verdict::Completed; 2]),
         (&[Complete, LoseLease], fails, [Verdict::Completed; 2]),
@@ -85,7 +85,10 @@ async fn check_verdict(
                 backend.store.transact(&transaction, None).await.unwrap();
             }
             Step::LoseLease => locks.force_release(&fence, None).await.unwrap(),
-            Step::Release => _ = locks.release(&fence, &token).await.unwrap(),
+            Step::Release => {
+                let is_rejected = locks.release(&fence, &token).await.is_err();
+                assert_eq!(is_rejected, expected == Verdict::WorkFailed, "{case}");
+            }
         }
     }
     for reported in [outcome, Outcome::Succeeded, Outcome::FAILED] {

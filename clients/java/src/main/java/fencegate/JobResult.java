@@ -16,7 +16,10 @@ public enum JobResult {
   RAN_AND_FAILED,
   /** A run has succeeded for this time, or in this period. */
   ALREADY_DONE,
-  /** Another caller has the lock. Its run may still fail. */
+  /**
+   * Another caller has the lock. Its run may still fail. If it does not run the time of {@link
+   * Fencegate#onceFor}, the skip is logged as a warning.
+   */
   RUNNING_ELSEWHERE,
   /** The run of {@link Fencegate#oncePer} that started in this period did not succeed. */
   LAST_RUN_FAILED,

@@ -18,12 +18,21 @@ final class Once {
 
   private static final Duration LONGEST_POLL_PAUSE = Duration.ofSeconds(1);
 
-  private static final String SKIP_REASON = "select reason, detail from fencegate.skip_reason(?)";
+  private static final String SKIP_REASON =
+      "select reason, detail, false from fencegate.skip_reason(?)";
   private static final String SKIP_REASON_FOR =
-      "select reason, detail from fencegate.skip_reason(?, fencegate.scheduled_time(?), ?)";
+      """
+      select reason, detail, reason = 'running' and not exists (
+                 select from fencegate.fences where name = fence and held and scheduled_for = wanted)
+        from (select ?::text, fencegate.scheduled_time(?)) job (fence, wanted),
+             fencegate.skip_reason(fence, wanted, ?)\
+      """;
 
-  /** A row of {@code fencegate.skip_reason}. The reason is empty if its lookup has failed. */
-  private record Skip(String reason, String detail) {
+  /**
+   * A row of {@code fencegate.skip_reason}. The reason is empty if its lookup has failed. A blocked
+   * time is still due, and the holder does not run it.
+   */
+  private record Skip(String reason, String detail, boolean isBlocked) {
     boolean mayBeRunning() {
       return reason.equals("running") || reason.isEmpty();
     }
@@ -196,14 +205,16 @@ final class Once {
               : service.pool.queryForAcquisition(
                   SKIP_REASON_FOR, name, terms.scheduledFor(), terms.backfills());
     } catch (FencegateException e) {
-      return new Skip("", name + ", for an unknown reason: " + e.getMessage());
+      return new Skip("", name + ", for an unknown reason: " + e.getMessage(), false);
     }
-    return new Skip((String) row[0], (String) row[1]);
+    return new Skip((String) row[0], (String) row[1], (Boolean) row[2]);
   }
 
   private static JobResult report(Skip skip) {
     JobResult result = JobResult.ofSkipReason(skip.reason);
-    boolean isRoutine = result == JobResult.ALREADY_DONE || result == JobResult.RUNNING_ELSEWHERE;
+    boolean isRoutine =
+        result == JobResult.ALREADY_DONE
+            || result == JobResult.RUNNING_ELSEWHERE && !skip.isBlocked;
     Errors.LOG.log(isRoutine ? Level.INFO : Level.WARNING, "job skipped: " + skip.detail);
     return result;
   }

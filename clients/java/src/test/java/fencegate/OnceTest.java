@@ -157,6 +157,16 @@ class OnceTest {
   }
 
   @Test
+  void skipIsAWarningUnlessTheHolderRunsThatTime() throws SQLException {
+    sql("select fencegate.acquire_once_for('%s', '2026-12-26Z', '1 hour')", fence);
+    for (String day : List.of("2026-12-26", "2026-12-27")) {
+      List<String> warnings =
+          warningsOf(() -> assertEquals(RUNNING_ELSEWHERE, LOCKS.onceFor(fence, day, NOTHING)));
+      assertEquals(day.endsWith("27"), warnings.toString().contains("job skipped: " + fence), day);
+    }
+  }
+
+  @Test
   void supersededTimeIsAWarning() {
     LOCKS.onceFor(fence, "2026-12-02", NOTHING);
     var options = LockOptions.defaults().withWaitForRun(Duration.ofSeconds(1));
