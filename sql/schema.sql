@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 109;
+    revision constant int := 110;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -328,6 +328,7 @@ as $$
         ('protect', 'target,fence,fence_column,mode,operations'),
         ('protect', 'target,fence,fence_column,mode,operations,fence_prefix'),
         ('protect_flags', 'fence,fence_column,mode,operations'),
+        ('protect_new_partitions', 'target'),
         ('protect_schema', 'target,fence'),
         ('protected_schema', null),
         ('protected_table', null),
@@ -1399,7 +1400,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 109$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 110$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -1542,7 +1543,8 @@ declare
     row_count bigint;
 begin
     has_optional_tables := fencegate.has_optional_tables();
-    has_protections := has_optional_tables or exists (select from fencegate.protected_table);
+    has_protections := has_optional_tables or exists (select from fencegate.protected_table)
+        or exists (select from fencegate.protected_schema);
     if not has_optional_tables then
         return;
     end if;
@@ -6256,6 +6258,33 @@ create or replace function fencegate.protect_flags(
                 then array['--operations', array_to_string(operations, ',')] end;
 $file$;
 
+-- sql/protections/protect_new_partitions.sql
+execute $file$
+-- Extends the intact enforce mode of a partitioned table to its new partitions, which could otherwise be
+-- truncated. Returns false, and does nothing, for any other table, or for one of another role.
+create or replace function fencegate.protect_new_partitions(target regclass) returns boolean
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+begin
+    if not exists (select from pg_class c
+                    where c.oid = target and c.relkind = 'p' and pg_has_role(c.relowner, 'usage'))
+       or exists (select from fencegate.protection_problems(array[target::oid])) then
+        return false;
+    end if;
+    -- Lock first, so that the next statement sees a protection that an open transaction is changing.
+    perform fencegate.lock_for_protection(target, p.fence, p.fence_column, p.mode, p.operations)
+       from fencegate.present_protections() p where p.relation = target and p.mode = 'enforce';
+    perform fencegate.protect(target, case when p.fence_column is null then p.fence end, p.fence_column::text,
+                              p.mode, array_to_string(p.operations, ','),
+                              case when p.fence_column is not null then p.fence end)
+       from fencegate.present_protections() p
+      where p.relation = target and p.mode = 'enforce'
+        and not exists (select from fencegate.protection_problems(array[target::oid]));
+    return found;
+end;
+$$;
+$file$;
+
 -- sql/protections/protect_signatures.sql
 execute $file$
 -- The documented signatures of protect, which a grant or to_regprocedure may name.
@@ -6606,11 +6635,13 @@ execute $file$
 -- * new tables in a schema of `protect --all-tables`, and new children of tables in optional mode
 -- * tables that have lost optional mode
 -- * tables that have lost the mode enforce, if they belong to this fence, or are in such a schema
+-- * tables of these two kinds that keep their mode, but have a new partition
 --
--- `run` passes those with `is_optional` to fencegate.make_optional. It does not restore another mode, because
--- that could stop other writers. It starts no command while a table with `is_required` is left. That is false
--- if the role `writer` may not write the table, or if the triggers only lack a part: they are outdated, or
--- would not see the truncate of a new partition.
+-- `run` passes those with `is_optional` to fencegate.make_optional, and other partitioned tables to
+-- fencegate.protect_new_partitions. It does not restore the mode enforce, because that could stop other
+-- writers. It starts no command while a table with `is_required` is left. That is false if the role `writer`
+-- may not write the table, or if the triggers only lack a part: they are outdated, or would not see the
+-- truncate of a new partition.
 --
 -- `flags` are for the `fencegate protect` that fixes the table, and `schema_fence` is the fence that it
 -- needs.
@@ -6661,8 +6692,9 @@ as $$
         select new.id, 'it has no protection yet', false, null, null, 'optional', null from new
          where new.id not in (select s.id from stored s) and not fencegate.is_exempt(new.id)
         union all
-        select p.id, 'it has a new partition', true, null, null, p.mode, null from relevant p
-         where p.mode = 'optional' and p.relkind = 'p' and p.id not in (select l.id from lost l)
+        select p.id, 'it has a new partition', true, p.fence, p.fence_column, p.mode, p.operations
+          from relevant p
+         where p.relkind = 'p' and p.id not in (select l.id from lost l)
            and exists (select from fencegate.partition_tree(p.id) part
                         where not exists (select from fencegate.own_triggers(part.relid))))
     select g.id, format('%I.%I', n.nspname, c.relname), g.problem, g.mode = 'optional' and c.relkind <> 'v',
@@ -9385,6 +9417,7 @@ grant execute on function
     fencegate.remember_schema(name),
     fencegate.remember_exemption(name, name),
     fencegate.make_optional(regclass),
+    fencegate.protect_new_partitions(regclass),
     fencegate.unfenced_tables(text, name),
     fencegate.is_exempt(regclass),
     fencegate.ancestors(regclass),

@@ -15,7 +15,8 @@ declare
     row_count bigint;
 begin
     has_optional_tables := fencegate.has_optional_tables();
-    has_protections := has_optional_tables or exists (select from fencegate.protected_table);
+    has_protections := has_optional_tables or exists (select from fencegate.protected_table)
+        or exists (select from fencegate.protected_schema);
     if not has_optional_tables then
         return;
     end if;

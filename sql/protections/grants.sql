@@ -9,6 +9,7 @@ grant execute on function
     fencegate.remember_schema(name),
     fencegate.remember_exemption(name, name),
     fencegate.make_optional(regclass),
+    fencegate.protect_new_partitions(regclass),
     fencegate.unfenced_tables(text, name),
     fencegate.is_exempt(regclass),
     fencegate.ancestors(regclass),

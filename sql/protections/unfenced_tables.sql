@@ -3,11 +3,13 @@
 -- * new tables in a schema of `protect --all-tables`, and new children of tables in optional mode
 -- * tables that have lost optional mode
 -- * tables that have lost the mode enforce, if they belong to this fence, or are in such a schema
+-- * tables of these two kinds that keep their mode, but have a new partition
 --
--- `run` passes those with `is_optional` to fencegate.make_optional. It does not restore another mode, because
--- that could stop other writers. It starts no command while a table with `is_required` is left. That is false
--- if the role `writer` may not write the table, or if the triggers only lack a part: they are outdated, or
--- would not see the truncate of a new partition.
+-- `run` passes those with `is_optional` to fencegate.make_optional, and other partitioned tables to
+-- fencegate.protect_new_partitions. It does not restore the mode enforce, because that could stop other
+-- writers. It starts no command while a table with `is_required` is left. That is false if the role `writer`
+-- may not write the table, or if the triggers only lack a part: they are outdated, or would not see the
+-- truncate of a new partition.
 --
 -- `flags` are for the `fencegate protect` that fixes the table, and `schema_fence` is the fence that it
 -- needs.
@@ -58,8 +60,9 @@ as $$
         select new.id, 'it has no protection yet', false, null, null, 'optional', null from new
          where new.id not in (select s.id from stored s) and not fencegate.is_exempt(new.id)
         union all
-        select p.id, 'it has a new partition', true, null, null, p.mode, null from relevant p
-         where p.mode = 'optional' and p.relkind = 'p' and p.id not in (select l.id from lost l)
+        select p.id, 'it has a new partition', true, p.fence, p.fence_column, p.mode, p.operations
+          from relevant p
+         where p.relkind = 'p' and p.id not in (select l.id from lost l)
            and exists (select from fencegate.partition_tree(p.id) part
                         where not exists (select from fencegate.own_triggers(part.relid))))
     select g.id, format('%I.%I', n.nspname, c.relname), g.problem, g.mode = 'optional' and c.relkind <> 'v',

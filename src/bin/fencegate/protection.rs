@@ -32,7 +32,7 @@ pub async fn begin(
     Ok(transaction)
 }
 
-/// What [`make_optional`] has done with a table.
+/// What [`make_optional`] or [`protect_new_partitions`] has done with a table.
 pub enum TableOutcome {
     Protected,
     /// It has got another protection, or an exemption, since it was listed.
@@ -45,10 +45,31 @@ pub enum TableOutcome {
 
 /// Gives a table optional mode, and commits. It leaves the warning about takeovers to the caller.
 pub async fn make_optional(
-    mut transaction: Transaction<'_, Postgres>,
+    transaction: Transaction<'_, Postgres>,
     table: Oid,
 ) -> Result<TableOutcome, DatabaseError> {
     let call = "select fencegate.make_optional($1::oid) from set_config('fencegate.has_warned', 'on', true)";
+    commit_call(transaction, call, table).await
+}
+
+/// Extends a table's enforce mode to its new partitions, and commits.
+pub async fn protect_new_partitions(
+    transaction: Transaction<'_, Postgres>,
+    table: Oid,
+) -> Result<TableOutcome, DatabaseError> {
+    commit_call(
+        transaction,
+        "select fencegate.protect_new_partitions($1::oid)",
+        table,
+    )
+    .await
+}
+
+async fn commit_call(
+    mut transaction: Transaction<'_, Postgres>,
+    call: &'static str,
+    table: Oid,
+) -> Result<TableOutcome, DatabaseError> {
     let call = sqlx::query_scalar(call).bind(table);
     let outcome = match call.fetch_one(&mut *transaction).await {
         Ok(Some(true)) => TableOutcome::Protected,

@@ -210,10 +210,10 @@ async fn is_refused_after_a_pause(terminal: &Terminal, command: &str, table: &st
     }
 }
 
-/// The path of the token's folder has a space, an outer `run` has a folder too, and the URL may have options.
-#[tokio::test]
-async fn unchanged_jdbc_job_is_fenced_in_optional_mode() {
-    let (server, mut terminal) = (Postgres::start().await, Terminal::new());
+/// Returns a terminal with the table `charge` in optional mode, and a function from the end of a JDBC URL to
+/// the command that inserts a row.
+fn open_jdbc_job(server: &Postgres) -> (Terminal, impl Fn(&str) -> String) {
+    let mut terminal = Terminal::new();
     let jar = "/usr/share/java/postgresql.jar";
     installed_programs::require(jar.as_ref(), "libpostgresql-jdbc-java");
     let source = concat!(
@@ -222,14 +222,50 @@ async fn unchanged_jdbc_job_is_fenced_in_optional_mode() {
     );
     terminal.set_database(&server.url());
     terminal.run(&format!(
-        "javac -d . {source} && mkdir 'temporary files' &&
+        "javac -d . {source} && jar cf job.jar Charge.class && chmod 755 . && mkdir -m 755 'temporary files' &&
          psql -X $DATABASE_URL -c 'create table charge (n int)' &&
          fencegate migrate && fencegate protect --all-tables public --mode optional"
     ));
     terminal.set("TMPDIR", terminal.file("temporary files").to_str().unwrap());
     let url = JDBC.replace("ADDRESS", server.url().split_once('@').unwrap().1);
+    let java = move |options: &str| format!("java -cp job.jar:{jar} Charge '{url}{options}'");
+    (terminal, java)
+}
+
+#[tokio::test]
+async fn jdbc_job_that_archives_its_classes_succeeds() {
+    let server = Postgres::start().await;
+    let (terminal, java) = open_jdbc_job(&server);
+    let archives = "JDK_JAVA_OPTIONS='-XX:ArchiveClassesAtExit=job.jsa'";
+    terminal.run(&format!("{archives} fencegate run billing -- {}", java("")));
+    assert!(terminal.file("job.jsa").exists());
+}
+
+#[tokio::test]
+async fn jdbc_step_that_starts_after_run_has_exited_is_refused() {
+    let server = Postgres::start().await;
+    let (terminal, java) = open_jdbc_job(&server);
+    let step = format!(
+        "(until [ -e go ]; do sleep 0.1; done; {}; touch done) >log 2>&1 &",
+        java("")
+    );
+    std::fs::write(terminal.file("job"), step).unwrap();
+    terminal.run("fencegate run billing -- sh job && touch go");
+    terminal.until("done").await;
+    assert!(terminal.run("cat log").contains("is stale"));
+    assert_eq!(
+        Session::open(&server.url()).await.run("table charge").await,
+        Ok(0)
+    );
+}
+
+/// The path of the jars has a space, an outer `run` has jars too, and the URL may have options.
+#[tokio::test]
+async fn unchanged_jdbc_job_is_fenced_in_optional_mode() {
+    let server = Postgres::start().await;
+    let (terminal, java) = open_jdbc_job(&server);
     for options in ["", "&options=-c%20geqo%3Doff"] {
-        let java = format!("java -cp .:{jar} Charge '{url}{options}'");
+        let java = java(options);
         let output = terminal.run(&format!(
             "fencegate run outer -- fencegate run billing -- {java} 2>&1"
         ));

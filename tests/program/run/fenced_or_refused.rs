@@ -203,6 +203,37 @@ async fn lost_enforce_mode_stops_the_jobs_of_its_fence_and_is_not_restored() {
 }
 
 #[tokio::test]
+async fn new_partition_in_enforce_mode_is_protected_unless_it_is_busy() {
+    let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());
+    let (mut session, mut writer) = (backend.session().await, backend.session().await);
+    terminal.set_database(&backend.url);
+    for (protection, fence, refusal) in [
+        ("fence => 'load'", "load", "ZF003"),
+        ("fence_column => 'n', fence_prefix => 't:'", "t:1", "ZF006"),
+    ] {
+        let tables = format!(
+            "drop table if exists sale; create table sale (n int) partition by list (n);
+             select fencegate.protect('sale', {protection}, operations => 'update, delete');
+             create table sale_1 partition of sale for values in (1)"
+        );
+        session.must(&tables).await;
+        let stored =
+            "select concat_ws(' ', fence, fence_column, mode, operations) from fencegate.protections()";
+        let (before, run) = (
+            session.text(stored).await,
+            format!("fencegate run {fence} -- true 2>&1"),
+        );
+        writer.must("begin; insert into sale values (1)").await;
+        assert_eq!(terminal.run(&run), "");
+        writer.must("commit").await;
+        assert_eq!(terminal.run(&run), "");
+        assert_eq!(session.run("truncate sale_1").await, Err(refusal.into()));
+        assert_eq!(session.text(stored).await, before);
+        assert_eq!(session.run("table sale").await, Ok(1));
+    }
+}
+
+#[tokio::test]
 async fn wait_for_a_busy_table_keeps_the_lease_and_lets_its_writers_go_on() {
     let (backend, mut session, terminal) = open("").await;
     session.must("create table bill ()").await;

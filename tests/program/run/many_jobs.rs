@@ -88,7 +88,7 @@ async fn job_waits_for_a_server_that_starts_later() {
     postgres.shut_down().await;
     let error = terminal.fail(69, "fencegate run nightly --wait 100ms -- touch never");
     assert!(error.contains("DATABASE_URL names this database"), "{error}");
-    let mut jobs = ["nightly", "reports --once 1h"]
+    let mut jobs = ["nightly", "reports --once 1h --explicit-token"]
         .map(|options| terminal.start(&format!("fencegate run {options} -- sh -c 'echo >> done'")));
     eventually(CONDITION_TIMEOUT, async || {
         jobs[0].log().contains("still waiting for nightly")

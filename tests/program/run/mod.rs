@@ -8,6 +8,7 @@ mod scheduled_jobs;
 mod slots;
 mod token_variables;
 mod unchanged_programs;
+mod unprotected_database;
 // It needs Linux's `script`.
 mod clock_jumps;
 #[cfg(target_os = "linux")]

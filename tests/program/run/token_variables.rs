@@ -1,5 +1,7 @@
 //! The variables in which `fencegate run` passes the token on, and its report of a token that never arrives.
 
+use std::path::Path;
+
 use super::fenced_or_refused::{RUN, open};
 use crate::{
     support::{PgBouncer, eventually, eventually::CONDITION_TIMEOUT},
@@ -17,6 +19,12 @@ fn variables(terminal: &Terminal, run: &str) -> [String; 3] {
     ));
     let values: Vec<_> = output.trim_end().split('|').map(String::from).collect();
     values.try_into().unwrap()
+}
+
+/// Returns the folder of the jars in this value of `JAVA_TOOL_OPTIONS`.
+fn java_folder(java_options: &str) -> &Path {
+    let jar = java_options.split(':').nth(1).unwrap();
+    Path::new(jar).parent().unwrap()
 }
 
 #[tokio::test]
@@ -59,10 +67,7 @@ async fn users_variables_are_kept_and_only_optional_tables_need_more() {
         options.starts_with("-c fencegate.token=1-") && name.starts_with("fencegate:"),
         "{options} {name}"
     );
-    let folder = java.strip_prefix("-Xbootclasspath/a:").unwrap();
-    assert!(!std::path::Path::new(folder).exists(), "{folder}");
-    let mode = terminal.run(&format!("{RUN} sh -c 'ls -ld ${{JAVA_TOOL_OPTIONS#*:}}'"));
-    assert!(mode.starts_with("drwx------"), "{mode}");
+    assert!(!java_folder(&java).exists(), "{java}");
     let names = format!("{RUN} sh -c 'printenv PGAPPNAME; fencegate run inner -- printenv PGAPPNAME' | uniq");
     assert_eq!(terminal.run(&names).matches("fencegate:").count(), 2);
     // No folder can be created there.
@@ -83,6 +88,45 @@ async fn users_variables_are_kept_and_only_optional_tables_need_more() {
     session.must("delete from fencegate.optional_schema").await;
     terminal.set("PGAPPNAME", "");
     assert_eq!(variables(&terminal, RUN)[1..], ["", "-Xmx1g"]);
+}
+
+#[tokio::test]
+async fn only_the_hash_is_readable_for_other_users() {
+    let (_backend, _, terminal) = open("").await;
+    let job = r#"jar=${JAVA_TOOL_OPTIONS##*:}; cd ${jar%/*}; stat -c '%a %n' . *; grep -l $FENCING_TOKEN *"#;
+    std::fs::write(terminal.file("job"), job).unwrap();
+    assert_eq!(
+        terminal.run(&format!("umask 077; {RUN} sh job")),
+        "755 .\n644 hash.jar\n600 token.jar\ntoken.jar\n"
+    );
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn hash_stays_for_a_remaining_process_and_is_removed_after_it() {
+    let (_backend, _, mut terminal) = open("").await;
+    terminal.run("chmod 755 . && mkdir -m 755 tmp");
+    terminal.set("TMPDIR", terminal.file("tmp").to_str().unwrap());
+    let leave_helper = |name: &str| {
+        let helper = format!("setsid sleep 600 >/dev/null 2>&1 & echo $! > {name}");
+        let java = terminal.run(&format!("{RUN} sh -c '{helper}; echo $JAVA_TOOL_OPTIONS'"));
+        java_folder(&java).to_owned()
+    };
+    let [running, ended, recent] = ["running", "ended", "recent"].map(leave_helper);
+    assert!(running.join("hash.jar").exists() && !running.join("token.jar").exists());
+    terminal.run(&format!(
+        "touch -d '2 days ago' {}/* {}/* && kill $(cat ended recent)",
+        running.display(),
+        ended.display()
+    ));
+    let is_gone = "[ -e /proc/$(cat ended) ] || [ -e /proc/$(cat recent) ] || echo gone";
+    eventually(CONDITION_TIMEOUT, async || terminal.run(is_gone) == "gone\n").await;
+    leave_helper("last");
+    terminal.run("kill $(cat running last)");
+    assert_eq!(
+        [running, ended, recent].map(|folder| folder.exists()),
+        [true, false, true]
+    );
 }
 
 #[tokio::test]

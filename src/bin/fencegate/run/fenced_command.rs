@@ -1,17 +1,24 @@
 //! The command of `fencegate run`, with its token, once the checks have allowed it to start.
 
-use std::{ffi::OsString, time::Duration};
+use std::{
+    ffi::OsString,
+    io::{IsTerminal, stderr},
+    time::Duration,
+};
 
 use anyhow::Context;
 use fencegate::{
     FenceName,
     internal::lease::{LEASES_VARIABLE, OuterLeases},
 };
-use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::{job_database::JobDatabase, token_variables};
-use crate::backend::Backend;
+use super::{java_defaults::JavaDefaults, job_database::JobDatabase, token_variables};
+use crate::{backend::Backend, output::note};
+
+/// What to do if no table is protected.
+pub(super) const PROTECT_ADVICE: &str = "To fence an unchanged job, run `fencegate protect`: see \
+    docs/unchanged-job.md";
 
 /// What the user has asked `run` to start.
 pub struct CommandRequest<'a> {
@@ -24,16 +31,41 @@ pub struct CommandRequest<'a> {
     pub ttl: Duration,
     /// Whether the command passes `FENCING_TOKEN` on by itself, or needs none.
     pub has_explicit_token: bool,
+    /// Whether `run` waits for the command's background steps.
+    pub is_scheduled: bool,
 }
 
 pub struct FencedCommand {
     pub(super) command: Command,
     pub(super) database: JobDatabase,
-    /// Dropping it removes the token from the disk.
-    pub(super) java_folder: Option<TempDir>,
+    pub(super) java_defaults: Option<JavaDefaults>,
 }
 
 impl CommandRequest<'_> {
+    /// Like [`Self::prepare`], for a lease that this process has acquired. Also says if nothing is fenced. A
+    /// plain lock is legitimate, so cron must not mail that after every run.
+    pub async fn prepare_own(
+        &self,
+        fence: &FenceName,
+        leases: &OuterLeases,
+    ) -> anyhow::Result<FencedCommand> {
+        let command = self.prepare(fence, leases).await?;
+        if command.database.is_unprotected() && (stderr().is_terminal() || self.is_first_run(fence).await) {
+            note(&format!(
+                "no table is protected, so {fence} is only a lock: if the command stalls and loses its lease, \
+                 it can still write. {PROTECT_ADVICE}. If it passes FENCING_TOKEN itself, or needs no token, \
+                 add --explicit-token"
+            ));
+        }
+        Ok(command)
+    }
+
+    /// The history includes the present lease.
+    async fn is_first_run(&self, fence: &FenceName) -> bool {
+        let history = self.backend.history(fence, 2).await;
+        history.is_ok_and(|leases| leases.len() < 2)
+    }
+
     /// Returns the command for a fence among `leases`. Fails if its stale writes would not be refused.
     pub async fn prepare(&self, fence: &FenceName, leases: &OuterLeases) -> anyhow::Result<FencedCommand> {
         let token = leases.token(fence).context("no token")?;
@@ -45,16 +77,17 @@ impl CommandRequest<'_> {
             .env("FENCEGATE_FENCE", fence.as_str())
             .env(LEASES_VARIABLE, leases.expose());
         let mut database = JobDatabase::new(self.backend, fence, token, leases, self.ttl);
-        let java_folder = if self.has_explicit_token {
+        let java_defaults = if self.has_explicit_token {
             None
         } else {
             let tables = database.check_before_command(self.store_url.as_deref()).await?;
-            token_variables::set(&mut command, leases, tables)
+            let names_sessions = self.is_scheduled && database.can_see_sessions();
+            token_variables::set(&mut command, leases, tables, names_sessions)
         };
         Ok(FencedCommand {
             command,
             database,
-            java_folder,
+            java_defaults,
         })
     }
 }

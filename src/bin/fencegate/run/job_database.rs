@@ -57,6 +57,8 @@ pub struct JobDatabase {
     /// The job's role, if it may differ from that of the pool.
     role: Option<String>,
     tables: OptionalTables,
+    is_unprotected: bool,
+    can_see_sessions: bool,
 }
 
 /// What a connection with the job's own URL has shown.
@@ -98,7 +100,19 @@ impl JobDatabase {
             store_pool,
             role: None,
             tables: OptionalTables::Absent,
+            is_unprotected: false,
+            can_see_sessions: false,
         }
+    }
+
+    /// Returns whether the checks have found that the database protects no table and no schema.
+    pub fn is_unprotected(&self) -> bool {
+        self.is_unprotected
+    }
+
+    /// Returns whether the checks have found that [`Self::has_sessions`] can rely on the names of sessions.
+    pub fn can_see_sessions(&self) -> bool {
+        self.can_see_sessions
     }
 
     /// Protects the tables that should be in optional mode. Fails if the job would not be fenced.
@@ -186,6 +200,11 @@ impl JobDatabase {
         };
         let watched = self.watch(pool, None).await?;
         self.tables = watched.tables;
+        // No table of Postgres would accept a token from SQLite.
+        self.is_unprotected =
+            !watched.has_protections && (self.store_pool.is_some() || self.is_behind_gateway);
+        // A pooler's idle session keeps the name of its last client.
+        self.can_see_sessions = !job_pool.is_some_and(PrimaryPool::is_pooled);
         if let Some(job_pool) = job_pool.filter(|_| watched.tables != OptionalTables::Absent) {
             reject_pooler(job_pool)?;
         }

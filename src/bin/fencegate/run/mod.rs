@@ -5,6 +5,7 @@ pub mod acquisition;
 mod background_steps;
 pub mod fenced_command;
 pub mod interruptions;
+mod java_defaults;
 pub mod job;
 #[cfg_attr(not(feature = "postgres"), path = "no_postgres.rs")]
 mod job_database;

@@ -19,6 +19,14 @@ impl JobDatabase {
         }
     }
 
+    pub fn is_unprotected(&self) -> bool {
+        false
+    }
+
+    pub fn can_see_sessions(&self) -> bool {
+        false
+    }
+
     pub async fn check_before_command(&mut self, _: Option<&str>) -> anyhow::Result<OptionalTables> {
         Ok(if self.is_behind_gateway {
             OptionalTables::Unknown

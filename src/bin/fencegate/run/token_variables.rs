@@ -3,16 +3,16 @@
 //! | variable | contents | read by |
 //! | --- | --- | --- |
 //! | `PGOPTIONS` | all tokens | most drivers, unless the program has `options` of its own |
-//! | `PGAPPNAME` | the hashes of the tokens, for optional mode | most drivers, and postgres.js |
-//! | `JAVA_TOOL_OPTIONS` | a folder with both, as the defaults of pgjdbc | Java |
+//! | `PGAPPNAME` | the hashes of the tokens, for optional mode and to see sessions | most drivers, and postgres.js |
+//! | `JAVA_TOOL_OPTIONS` | jars with both, as the defaults of pgjdbc | Java |
 
-use std::{ffi::OsString, io, os::unix::fs::PermissionsExt, path::Path};
+use std::ffi::OsString;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fencegate::internal::lease::OuterLeases;
-use tempfile::TempDir;
 use tokio::process::Command;
 
+use super::java_defaults::JavaDefaults;
 use crate::environment;
 
 /// `sql/arrivals/login_hashes.sql` reads a name with this prefix.
@@ -34,8 +34,14 @@ pub enum OptionalTables {
     },
 }
 
-/// Sets the variables. Returns the folder for Java, which must exist for as long as the command runs.
-pub fn set(command: &mut Command, leases: &OuterLeases, tables: OptionalTables) -> Option<TempDir> {
+/// Sets the variables. With `names_sessions`, the sessions get the hash as their name even if no table needs
+/// it. Returns the jars for Java, which must be kept for as long as the command runs.
+pub fn set(
+    command: &mut Command,
+    leases: &OuterLeases,
+    tables: OptionalTables,
+    names_sessions: bool,
+) -> Option<JavaDefaults> {
     let mut options = format!(
         "-c fencegate.token={}",
         leases.expose_tokens().replace(' ', "\\ ")
@@ -47,7 +53,7 @@ pub fn set(command: &mut Command, leases: &OuterLeases, tables: OptionalTables) 
         "PGOPTIONS",
         join(environment::original("PGOPTIONS"), Some(options.clone().into())),
     );
-    if tables == OptionalTables::Absent {
+    if tables == OptionalTables::Absent && !names_sessions {
         return None;
     }
 
@@ -56,21 +62,25 @@ pub fn set(command: &mut Command, leases: &OuterLeases, tables: OptionalTables) 
     if present_name.is_empty() || present_name.to_string_lossy().starts_with(NAME_PREFIX) {
         command.env("PGAPPNAME", &name);
     }
+    // Java prints a line about its variable, which cron would mail.
+    if tables == OptionalTables::Absent {
+        return None;
+    }
 
     // A pooler would reject the options, so Java gets them only if `run` has been able to check for one.
     let options = (tables != OptionalTables::Unknown).then_some(options.as_str());
     // A machine without a writable folder must still run other jobs. `run` reports a token that never
     // arrives.
-    let folder = write_pgjdbc_defaults(&name, options)
+    let defaults = JavaDefaults::write(&name, options)
         .inspect_err(|error| tracing::info!(%error, "no folder for the token of a Java program"))
         .ok()?;
-    // The first folder wins, and a later one may be that of an outer `run`.
+    // The first jars win, and later ones may be those of an outer `run`.
     let java_options = join(
-        Some(class_path_option(folder.path())),
+        Some(defaults.class_path_option()),
         environment::original("JAVA_TOOL_OPTIONS"),
     );
     command.env("JAVA_TOOL_OPTIONS", java_options);
-    Some(folder)
+    Some(defaults)
 }
 
 fn application_name(leases: &OuterLeases) -> String {
@@ -93,38 +103,4 @@ fn join(first: Option<OsString>, second: Option<OsString>) -> OsString {
         .filter(|part| !part.is_empty())
         .collect();
     parts.join(" ".as_ref())
-}
-
-/// Creates a folder that only this user can read, with the resource from which pgjdbc takes its defaults.
-fn write_pgjdbc_defaults(name: &str, options: Option<&str>) -> io::Result<TempDir> {
-    let private = std::fs::Permissions::from_mode(0o700);
-    let folder = tempfile::Builder::new()
-        .prefix("fencegate-run-")
-        .permissions(private)
-        .tempdir()?;
-    // Without a minimum version, pgjdbc sets the name only after the login.
-    let mut properties = format!("ApplicationName={name}\nassumeMinServerVersion=9.0\n");
-    if let Some(options) = options {
-        properties += &format!("options={}\n", options.replace('\\', "\\\\"));
-    }
-    let package = folder.path().join("org/postgresql");
-    std::fs::create_dir_all(&package)?;
-    std::fs::write(package.join("driverconfig.properties"), properties)?;
-    Ok(folder)
-}
-
-/// Every class loader finds the resources on the boot class path, even that of a nested jar.
-fn class_path_option(folder: &Path) -> OsString {
-    // Java splits the variable at white space outside quotes.
-    let quote = if folder.to_string_lossy().contains([' ', '\t', '\'']) {
-        "\""
-    } else {
-        ""
-    };
-    OsString::from_iter([
-        quote.as_ref(),
-        "-Xbootclasspath/a:".as_ref(),
-        folder.as_os_str(),
-        quote.as_ref(),
-    ])
 }

@@ -1,5 +1,6 @@
-//! Keeps the job's tables protected: gives optional mode to new, replaced and damaged tables, and describes
-//! those that stay unprotected. `sql/protections/unfenced_tables.sql` decides which tables count.
+//! Keeps the job's tables protected: gives optional mode to new, replaced and damaged tables, protects new
+//! partitions, and describes the tables that stay unprotected. `sql/protections/unfenced_tables.sql` decides
+//! which tables count.
 
 use std::{
     collections::HashMap,
@@ -38,7 +39,7 @@ const MAX_NAMED_TABLES: usize = 10;
 
 const LIST_QUERY: &str = "
     select t.*, pg_has_role(c.relowner, 'usage') as is_owned, c.relowner::regrole::text as owner,
-           c.relkind = 'v' as is_view
+           c.relkind = 'v' as is_view, c.relkind = 'p' as is_partitioned
       from fencegate.unfenced_tables($1, coalesce($2, current_user)) with ordinality t
       join pg_class c on c.oid = t.relation order by t.ordinality";
 
@@ -61,6 +62,7 @@ struct UnfencedTable {
     is_required: bool,
     is_owned: bool,
     is_view: bool,
+    is_partitioned: bool,
     owner: String,
     flags: Vec<String>,
     schema_fence: Option<String>,
@@ -109,7 +111,12 @@ impl TableRepair<'_> {
         // The lease may be renewed on the same connection.
         let lock_timeout = MAX_LOCK_TIMEOUT.min(self.ttl / 6);
         let transaction = protection::begin(self.pool, lock_timeout, self.leases).await?;
-        match protection::make_optional(transaction, table.oid).await? {
+        let outcome = if table.is_optional {
+            protection::make_optional(transaction, table.oid).await?
+        } else {
+            protection::protect_new_partitions(transaction, table.oid).await?
+        };
+        match outcome {
             TableOutcome::Rejected(error) => Ok(Some(error)),
             TableOutcome::Protected | TableOutcome::Kept | TableOutcome::Dropped => Ok(None),
         }
@@ -126,6 +133,7 @@ impl UnfencedTable {
             is_required: row.try_get("is_required")?,
             is_owned: row.try_get("is_owned")?,
             is_view: row.try_get("is_view")?,
+            is_partitioned: row.try_get("is_partitioned")?,
             owner: row.try_get("owner")?,
             flags: row.try_get("flags")?,
             schema_fence: row.try_get("schema_fence")?,
@@ -133,7 +141,8 @@ impl UnfencedTable {
     }
 
     fn may_be_repaired(&self) -> bool {
-        self.is_optional && self.is_owned
+        // A table that has lost enforce mode is not repaired. A new partition is never required.
+        self.is_owned && (self.is_optional || self.is_partitioned && !self.is_required)
     }
 
     /// Returns the command that protects the table.

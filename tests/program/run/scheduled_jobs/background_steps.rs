@@ -50,7 +50,19 @@ async fn step_has_the_only_connection_of_its_role() {
 
 #[tokio::test]
 async fn step_with_an_open_session_may_outlast_the_grace_period() {
+    connected_step_keeps_its_write("mode => 'optional'").await;
+}
+
+#[tokio::test]
+async fn step_with_an_open_session_is_seen_without_optional_tables() {
+    connected_step_keeps_its_write("fence => 'nightly'").await;
+}
+
+async fn connected_step_keeps_its_write(protection: &str) {
     let (_backend, mut session, terminal) = open("").await;
+    session
+        .must(&format!("select fencegate.protect('bill', {protection})"))
+        .await;
     let psql = r"psql -X $DATABASE_URL -c '\! touch connected; until [ -e go ]; do sleep 0.1; done' \
                    -c 'insert into bill default values'";
     std::fs::write(

@@ -2,6 +2,7 @@
 
 #[cfg(target_os = "linux")]
 mod background_steps;
+mod false_successes;
 mod faults;
 mod signals;
 mod warnings;
@@ -11,9 +12,11 @@ use crate::{
     terminal::{Terminal, exit_status},
 };
 
-/// Two machines that share a database.
+/// Two machines that share a database. Without its protected table, a job's first run would print a note.
 async fn machines() -> (Backend, [Terminal; 2]) {
     let backend = Backend::postgres().await;
+    let protect = "create table ledger (); select fencegate.protect('ledger', 'ledger')";
+    backend.session().await.must(protect).await;
     let machines = [(); 2].map(|()| {
         let mut machine = Terminal::new();
         machine.set_database(&backend.url);

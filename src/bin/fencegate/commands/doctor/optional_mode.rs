@@ -1,4 +1,4 @@
-//! What can leave a job unfenced in optional mode: an unprotected table, and a token that does not arrive.
+//! What can leave an unchanged job unfenced: an unprotected table, and a token that does not arrive.
 
 use fencegate::internal::{
     database::postgres::{PrimaryPool, begin_without_standby_check},
@@ -22,6 +22,20 @@ const UNPROTECTED_TABLES_QUERY: &str = "
      where p.arguments is null and not fencegate.is_exempt(t.relation) group by 1 order by 1";
 
 pub async fn check_unprotected_tables(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let has_protections: bool =
+        sqlx::query_scalar("select has_protections from fencegate.watch_job(null, null)")
+            .fetch_one(&mut *begin_without_standby_check(pool).await?)
+            .await?;
+    if !has_protections {
+        report
+            .add(Note, "no table is protected")
+            .why(
+                "only a write that checks its token is fenced, as through a client or a gateway. For an \
+                 unchanged job, `fencegate run` is only a lock",
+            )
+            .remedy("fencegate protect: see docs/unchanged-job.md");
+        return Ok(());
+    }
     let schemas: Vec<(String, Vec<String>)> = sqlx::query_as(UNPROTECTED_TABLES_QUERY)
         .fetch_all(&mut *begin_without_standby_check(pool).await?)
         .await?;
