@@ -14,6 +14,7 @@ declare
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
     messages text := pg_catalog.current_setting('client_min_messages');
+    strings text := pg_catalog.current_setting('standard_conforming_strings');
     -- The newest migration that a dump without data has made.
     dumped bigint;
     step record;
@@ -49,6 +50,7 @@ begin
     end if;
     set local search_path = pg_catalog, pg_temp;
     set local client_min_messages = warning;
+    set local standard_conforming_strings = on;
 
     @file install/reject_mixed_schemas.sql
     is_upgrade := installed is distinct from revision;
@@ -112,6 +114,7 @@ begin
 
     @functions
     @file install/uninstall.sql
+    @file install/pin_standard_strings.sql
     @file install/revoke.sql
     @grants
     @file install/advance_sequences.sql
@@ -133,6 +136,7 @@ begin
     end if;
 
     -- The caller's transaction may go on.
-    perform set_config('search_path', path, true), set_config('client_min_messages', messages, true);
+    perform set_config('search_path', path, true), set_config('client_min_messages', messages, true),
+            set_config('standard_conforming_strings', strings, true);
 end;
 $fencegate$;
