@@ -1,12 +1,18 @@
 -- The functions of this folder run with the rights of their caller.
 grant execute on function
     fencegate.claim_idempotency_key(bytea),
+    fencegate.custom_setting_names(),
+    fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
+    fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
+    fencegate.save_session(boolean),
     fencegate.stored_answer(bytea),
+    fencegate.table_code(oid),
+    fencegate.type_parts(oid[]),
     fencegate.value_in_utc(text, anyelement)
 to public;

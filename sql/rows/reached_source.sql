@@ -1,3 +1,5 @@
+-- Only for the gateways of 0.2.0, during a rolling upgrade.
+--
 -- Returns the bodies of the user's functions that may run for a request, as one text. The request calls a
 -- function with the body `source`, or writes the table `relation`. The gateway searches the result for
 -- statements that change a session.

@@ -76,6 +76,8 @@ sqlstates! {
     /// No unique index has the columns of `on conflict`.
     InvalidColumnReference = "42P10",
     TooManyConnections = "53300",
+    /// Such as `temp_file_limit`.
+    ConfigurationLimitExceeded = "53400",
     NotInPrerequisiteState = "55000",
     ObjectInUse = "55006",
     LockNotAvailable = "55P03",

@@ -67,8 +67,9 @@ impl From<RowError> for ApiError {
             }
             RowError::UnknownSetting(_) => {
                 let detail = "a row security policy, a default or a function reads a setting that the \
-                    gateway does not set: its log has the name. Limit such a policy to other roles, and add \
-                    a policy for the gateway's database role";
+                    gateway does not set: its log has the name. If that is the tenant, start the gateway with \
+                    --fence-setting. Otherwise limit such a policy to other roles, and add a policy for the \
+                    gateway's database role";
                 return Self::new(INTERNAL, detail).cause(error);
             }
             RowError::ReadOnly => NOT_ALLOWED,

@@ -17,10 +17,10 @@ use std::fmt;
 pub use idempotency::{IdempotencyKey, TransactionOutcome};
 pub use merge_patch::{MergeError, MergePatch};
 pub use rows::{
-    BulkOperation, Columns, FenceSource, FindingEffect, Function, FunctionCall, FunctionFence, JsonRow,
-    Limits, Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery,
-    RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Table, TableFence, Violation,
-    WrittenRows,
+    BulkOperation, Columns, FenceSetting, FenceSource, FindingEffect, Function, FunctionCall, FunctionFence,
+    JsonRow, Limits, Reader, Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation,
+    RowPage, RowQuery, RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Table, TableFence,
+    Violation, WrittenRows,
 };
 pub use stats::{BatchObserver, BatchStats, StoreLoad};
 pub use transaction::{Operation, RecordOperation, Transaction};
@@ -130,7 +130,10 @@ pub enum StoreError {
     #[error("the job is done already: an earlier transaction of this run has completed it, so do not retry")]
     AlreadyCompleted,
     /// The idempotency key belongs to another request. Nothing was changed.
-    #[error("this idempotency key was used for another request: use a new one")]
+    #[error(
+        "a request with this idempotency key has committed, and this one differs from it, if only in the \
+         spelling of its JSON. If this is a retry, its write has succeeded. For a new write, use a new key"
+    )]
     KeyReused,
     /// A request with the same idempotency key is running. Nothing was changed by this one.
     #[error("a request with this idempotency key is still running: repeat this one later")]

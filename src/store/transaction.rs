@@ -27,6 +27,8 @@ pub struct Transaction {
     /// The full tokens, if an operation writes rows or calls a function. The triggers of protected tables
     /// need more than the digest.
     pub whole_tokens: BTreeMap<FenceName, Token>,
+    /// The name of the client, if an operation writes rows or calls a function.
+    pub client: String,
     /// The operations, in order. Several may change the same record or row.
     pub operations: Vec<Operation>,
     /// Whether the only operation returns its rows as they are stored.

@@ -33,7 +33,6 @@ const SCHEMA: &str = "
     create table direct (id bigint primary key, marked bool not null default true);
     insert into direct select n, false from generate_series(1, 100000) n;
     create table audited (like direct including all); insert into audited table direct;
-    create trigger delay before insert or update or delete on direct for each row execute function delay();
     create trigger delay after insert or update or delete on audited for each row execute function delay();
     create function mark(id bigint) returns void language sql as 'insert into direct values (-id)'";
 

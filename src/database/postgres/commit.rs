@@ -117,9 +117,9 @@ pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]
     send_and_clean_up(connection, last_statements, None).await.0
 }
 
-/// Like [`send`], and runs the statements of `cleanup` after the commit, in the same round trip. Their
-/// failure does not change the outcome. Also returns whether the session is clean, which it is not if
-/// `cleanup` has failed, or its last statement has returned a row.
+/// Like [`send`], and runs the statement `cleanup` in a transaction that follows at once, in the same round
+/// trip. Its failure does not change the outcome, and leaves that transaction open. Also returns whether
+/// everything after the commit has succeeded.
 pub(crate) async fn send_and_clean_up(
     connection: &mut PgConnection,
     last_statements: &[&str],
@@ -127,24 +127,23 @@ pub(crate) async fn send_and_clean_up(
 ) -> (CommitOutcome, bool) {
     let mut statements = [&[FIRST_STATEMENT], last_statements].concat();
     let before_commit = statements.len();
-    statements.push("commit");
-    statements.extend(cleanup);
+    match cleanup {
+        Some(cleanup) => statements.extend(["commit and chain", cleanup, "commit"]),
+        None => statements.push("commit"),
+    }
     // sqlx cannot be told that its transaction is over. Begin an empty one for sqlx to roll back.
     if connection.is_in_transaction() {
         statements.push("begin");
     }
-    let (mut completed, mut rows, mut is_clean) = (0, Vec::new(), true);
+    let (mut completed, mut rows) = (0, Vec::new());
     let sent = replicated(async {
         let mut results = connection.fetch_many(AssertSqlSafe(statements.join("; ")));
         loop {
             match results.try_next().await {
-                Ok(Some(Either::Left(result))) => {
-                    completed += 1;
-                    is_clean = result.rows_affected() == 0;
-                }
+                Ok(Some(Either::Left(_))) => completed += 1,
                 Ok(Some(Either::Right(_))) if completed > before_commit => {}
                 Ok(Some(Either::Right(row))) => rows.push(row),
-                Ok(None) => return Ok(is_clean),
+                Ok(None) => return Ok(true),
                 // A cancel that arrives during a commit hits whatever comes next.
                 Err(_) if completed > before_commit => return Ok(false),
                 Err(error) => return Err(error),

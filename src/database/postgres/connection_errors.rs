@@ -4,12 +4,26 @@ use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
 use crate::database::{SqlClass, SqlState};
 
+/// The source files of postgres_fdw and dblink that report the errors of another server, with its codes.
+const FOREIGN_SERVER_FILES: [&str; 2] = ["connection.c", "dblink.c"];
+
+/// Returns whether the error is about a foreign server of the user's, and not about this session.
+pub(crate) fn is_from_foreign_server(error: &sqlx::Error) -> bool {
+    of_postgres(error).is_some_and(|error| {
+        error.severity() == PgSeverity::Error
+            && error
+                .file()
+                .is_some_and(|file| FOREIGN_SERVER_FILES.contains(&file))
+    })
+}
+
 /// Returns whether the connection broke, or the server ended the session or is read-only. Another connection
 /// may then succeed.
 pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Io(error) => error.kind() != std::io::ErrorKind::TimedOut,
         sqlx::Error::Protocol(_) => true,
+        _ if is_from_foreign_server(error) => false,
         _ => SqlState::of(error).is_some_and(SqlState::is_shutdown) || is_from_read_only_server(error),
     }
 }
@@ -17,6 +31,7 @@ pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
 /// Returns whether the server refused a statement because it is a standby or read-only. Nothing was written.
 pub(crate) fn is_from_read_only_server(error: &sqlx::Error) -> bool {
     match SqlState::of(error) {
+        _ if is_from_foreign_server(error) => false,
         Some(SqlState::ReadOnlyTransaction) => true,
         // From `fencegate.refuse_standby`. With a server that starts or stops, the error is fatal.
         Some(SqlState::CannotConnectNow) => {

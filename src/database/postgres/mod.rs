@@ -46,8 +46,8 @@ pub(crate) use self::{
 };
 #[cfg(feature = "store")]
 pub(crate) use self::{
+    connection_errors::is_from_foreign_server,
     pool_shares::PoolShares,
-    session_setup::DIRECT_SESSION_SETTINGS,
     statements::begin_statement,
     timeouts::{STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
 };

@@ -45,8 +45,8 @@ pub(super) async fn waits_for_standby(connection: &mut PgConnection) -> Result<b
 }
 
 /// The settings of a session that no pooler shares. With the keepalives, the server detects within a minute
-/// that this machine is gone. Run it again after `reset all`.
-pub(crate) const DIRECT_SESSION_SETTINGS: &str = "
+/// that this machine is gone.
+const DIRECT_SESSION_SETTINGS: &str = "
     select set_config('tcp_user_timeout', '30s', false), set_config('tcp_keepalives_idle', '30', false),
            set_config('tcp_keepalives_count', '3', false),
            set_config('tcp_keepalives_interval', '10', false),

@@ -17,7 +17,7 @@ use crate::{
         openapi::*,
         problem::{ApiError, types::NOT_ALLOWED},
     },
-    store::{JsonRow, RowError, RowPage, Served},
+    store::{JsonRow, Reader, RowError, RowPage, Served},
 };
 
 /// The longest URL of a next page. With it, all headers of a response fit into 64 KiB, which the clients and
@@ -54,12 +54,17 @@ pub(super) async fn list(
     let (path, text) = (table_path(&fence, &table), uri.query().unwrap_or_default());
     let query = row_query::parse(text)?;
     let limits = gateway.config.row_limits(gateway.config.read_timeout);
-    let request = Arc::new((gateway.store.clone(), table, fence.clone(), query));
+    let request = Arc::new((gateway.store.clone(), table, client.clone(), fence.clone(), query));
     let read = |token| {
         let request = request.clone();
         async move {
-            let (store, table, fence, query) = &*request;
-            store.list_rows(table, fence, token, query, limits).await
+            let (store, table, client, fence, query) = &*request;
+            let reader = Reader {
+                client: client.name(),
+                fence,
+                token,
+            };
+            store.list_rows(table, reader, query, limits).await
         }
     };
     let RowPage { json, next } = gateway.read_rows(&client, &fence, token, read).await?;
@@ -112,12 +117,17 @@ pub(super) async fn read(
     check_row_headers(&gateway, &headers, Served::Table(&table)).await?;
     let key = path.key.ok_or_else(route_not_found)?;
     let limits = gateway.config.row_limits(gateway.config.read_timeout);
-    let request = Arc::new((gateway.store.clone(), table, fence.clone(), key));
+    let request = Arc::new((gateway.store.clone(), table, client.clone(), fence.clone(), key));
     let read = |token| {
         let request = request.clone();
         async move {
-            let (store, table, fence, key) = &*request;
-            store.read_row(table, fence, token, key, limits).await
+            let (store, table, client, fence, key) = &*request;
+            let reader = Reader {
+                client: client.name(),
+                fence,
+                token,
+            };
+            store.read_row(table, reader, key, limits).await
         }
     };
     let row = gateway.read_rows(&client, &fence, token, read).await?;

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use super::{
     records,
     request::{
+        caller::Caller,
         idempotency::RequestKey,
         request_session::RequestSession,
         runner::{Prepared, Request},
@@ -51,6 +52,11 @@ impl Request for PendingTransaction<'_> {
             .collect()
     }
 
+    fn caller(&self, definitions: &Definitions) -> Option<Caller> {
+        let mut operations = self.transaction.operations.iter();
+        operations.find_map(|operation| self.caller_of(definitions, operation))
+    }
+
     async fn prepare<'a>(&'a self, definitions: &'a Definitions) -> Prepared<'a> {
         let [Operation::Bulk(operation)] = &self.transaction.operations[..] else {
             return None;
@@ -73,7 +79,7 @@ impl Request for PendingTransaction<'_> {
         // If an earlier request with this idempotency key has committed, replay its response, even if the
         // token is stale or the rows have changed by now.
         if let Some(key) = &self.key {
-            if !session.roll_back().await {
+            if !session.is_usable() {
                 return Err(match error.cause() {
                     StoreError::Row(_) => DatabaseError::Unavailable("the connection broke".into()).into(),
                     _ => error,
@@ -145,9 +151,9 @@ impl<'a> PendingTransaction<'a> {
         let has_records = transaction.record_operations().next().is_some();
         let is_single_statement = self.is_single_statement(definitions);
         if is_single_statement {
-            session.begin_if_pooled().await?;
+            session.begin_if_needed().await?;
         } else {
-            Box::pin(self.begin(session, definitions)).await?;
+            Box::pin(self.begin(session)).await?;
         }
         let mut written = Vec::new();
         if has_records {
@@ -162,6 +168,9 @@ impl<'a> PendingTransaction<'a> {
             rows.store_key_in_statement(key.take());
         }
         for (index, operation) in transaction.operations.iter().enumerate() {
+            if let Some(caller) = self.caller_of(definitions, operation) {
+                rows.switch_caller(&caller).await?;
+            }
             let result = match operation {
                 Operation::Record(_) => continue,
                 Operation::Row(operation) => rows.write(index, operation).await,
@@ -185,6 +194,12 @@ impl<'a> PendingTransaction<'a> {
         })
     }
 
+    /// Returns for whom an operation runs, if it uses a table or a function, and the request is not plain.
+    fn caller_of(&self, definitions: &Definitions, operation: &Operation) -> Option<Caller> {
+        let served = operation.served().filter(|_| !definitions.has_plain_writes())?;
+        Some(definitions.caller(&self.transaction.client, operation.fence(), served))
+    }
+
     /// The results of all calls share the limit of one response.
     fn check_result_length(&self, written: &[WriteResult]) -> Result<(), StoreError> {
         let max_length = self.transaction.limits.max_length;
@@ -203,7 +218,7 @@ impl<'a> PendingTransaction<'a> {
     }
 
     /// Begins a transaction, and claims the key in the same round trip.
-    async fn begin(&self, session: &mut RequestSession, definitions: &Definitions) -> Result<(), StoreError> {
+    async fn begin(&self, session: &mut RequestSession) -> Result<(), StoreError> {
         // The user's tables and functions get the role's default isolation level. Records are protected by
         // row locks, so read committed is enough for them.
         let begin = if self.transaction.has_rows() {
@@ -220,12 +235,7 @@ impl<'a> PendingTransaction<'a> {
         if let [Operation::Bulk(_)] = self.transaction.operations[..] {
             statements.extend(rows::BEGIN_BULK);
         }
-        let begun = if definitions.needs_reset() {
-            let setting_names = Vec::from_iter(definitions.setting_names());
-            session.begin_for_reset(&setting_names, &statements).await
-        } else {
-            session.begin(begin, &statements).await
-        };
+        let begun = session.begin(begin, &statements).await;
         begun.map_err(|error| match classify_own(error) {
             // The claim has a short lock timeout, which a schema upgrade can exceed. Report a conflict, so
             // that the runner retries. Before that retry, the lookup of a stored response waits until the

@@ -36,6 +36,16 @@ pub struct FunctionCall {
     pub arguments: Columns,
 }
 
+impl FunctionFence {
+    /// Returns the prefix of a fence argument, and `None` for a fixed fence.
+    pub(crate) fn prefix(&self) -> Option<&str> {
+        match self {
+            Self::Fixed(_) => None,
+            Self::Argument(source) => Some(&source.prefix),
+        }
+    }
+}
+
 impl Function {
     /// The error for a function that cannot be served.
     pub(crate) fn unusable(&self, reason: &str) -> RowError {

@@ -2,6 +2,7 @@
 
 mod columns;
 mod error;
+mod fence_setting;
 mod fence_source;
 mod finding;
 mod function;
@@ -17,6 +18,7 @@ use serde_json::value::RawValue;
 pub use self::{
     columns::{Columns, Members, RowBatch},
     error::RowError,
+    fence_setting::FenceSetting,
     fence_source::FenceSource,
     finding::{FindingEffect, ServedFinding},
     function::{Function, FunctionCall, FunctionFence},
@@ -26,14 +28,14 @@ pub use self::{
     table::{Table, TableFence},
 };
 use super::{Condition, Version, WriteResult};
-use crate::name::FenceName;
+use crate::{name::FenceName, token::TokenDigest};
 pub use crate::{
     store_types::{RowKey, WrittenRows},
     violation::Violation,
 };
 
 /// A table or a function that a request uses.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Served<'a> {
     /// A table or a view.
     Table(&'a Table),
@@ -149,6 +151,17 @@ pub enum Resolution {
     Ignore,
 }
 
+/// Who reads rows.
+#[derive(Debug, Clone, Copy)]
+pub struct Reader<'a> {
+    /// The name of the client.
+    pub client: &'a str,
+    /// The fence of the rows.
+    pub fence: &'a FenceName,
+    /// The token, if the read is fenced.
+    pub token: Option<TokenDigest>,
+}
+
 /// A row that was read.
 pub struct JsonRow {
     /// A JSON object of all columns.
@@ -183,6 +196,8 @@ pub struct SessionSettings {
     pub time_zone: Option<String>,
     /// `DateStyle` of Postgres.
     pub date_style: Option<String>,
+    /// The setting that gets the fence of each operation, without its prefix.
+    pub fence_setting: Option<FenceSetting>,
 }
 
 /// Returns the text of a JSON string, number or boolean.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::{
-    Function, JsonRow, Limits, RowKey, RowPage, RowQuery, Served, ServedFinding, ServedOutline,
+    Function, JsonRow, Limits, Reader, RowKey, RowPage, RowQuery, Served, ServedFinding, ServedOutline,
     SessionSettings, Table,
 };
-use crate::{name::FenceName, store::StoreError, token::TokenDigest};
+use crate::store::StoreError;
 
 /// Checks and reads the user's tables. The default methods are those of a store that cannot serve any.
 ///
@@ -40,8 +40,7 @@ pub trait RowStore: Send + Sync {
     async fn read_row(
         &self,
         table: &Table,
-        _fence: &FenceName,
-        _token: Option<TokenDigest>,
+        _reader: Reader<'_>,
         _key: &RowKey,
         _limits: Limits,
     ) -> Result<Option<JsonRow>, StoreError> {
@@ -52,8 +51,7 @@ pub trait RowStore: Send + Sync {
     async fn list_rows(
         &self,
         table: &Table,
-        _fence: &FenceName,
-        _token: Option<TokenDigest>,
+        _reader: Reader<'_>,
         _query: &RowQuery,
         _limits: Limits,
     ) -> Result<RowPage, StoreError> {

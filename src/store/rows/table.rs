@@ -29,6 +29,16 @@ pub enum TableFence {
     Column(FenceSource),
 }
 
+impl TableFence {
+    /// Returns the prefix of a fence column, and `None` for a fixed fence.
+    pub(crate) fn prefix(&self) -> Option<&str> {
+        match self {
+            Self::Fixed(_) => None,
+            Self::Column(source) => Some(&source.prefix),
+        }
+    }
+}
+
 impl Table {
     /// The error of a store that has no tables of the user.
     pub(crate) fn needs_postgres(&self) -> RowError {

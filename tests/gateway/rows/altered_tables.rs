@@ -1,17 +1,13 @@
 //! A gateway's sessions outlive migrations: Postgres keeps their old plans, and their role's old settings.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{ops::Range, time::Duration};
 
-use fencegate::internal::{gateway::Config, store::postgres::PostgresStore};
 use futures::future::try_join_all;
 use sqlx::postgres::PgPoolOptions;
-use tokio::{net::TcpListener, task::JoinHandle, time::Instant};
+use tokio::{task::JoinHandle, time::Instant};
 
-use super::{ServedTables, on_both_paths};
-use crate::{
-    in_process_gateway::InProcessGateway,
-    support::{Backend, eventually, eventually::CONDITION_TIMEOUT},
-};
+use super::{ServedTables, on_both_paths, serve_on};
+use crate::support::{Backend, eventually, eventually::CONDITION_TIMEOUT};
 
 /// The trigger reads `cents` in an expression and `tax` in a statement. An advisory lock can hold it up.
 const PAYMENTS: &str = "
@@ -234,11 +230,7 @@ async fn new_setting_of_the_role_arrives_after_the_lifetime_of_a_session() {
     sql.must("create table seen (id serial primary key, timeout text default current_setting('statement_timeout'))")
         .await;
     let pool = PgPoolOptions::new().max_lifetime(Duration::from_secs(1));
-    let store = Arc::new(PostgresStore::new(pool.connect_lazy(&backend.url).unwrap()));
-    let mut config = Config::default();
-    config.tables = vec![Arc::new("seen:fence=billing".parse().unwrap())];
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = InProcessGateway::serve(listener, backend.locks.clone(), store, config).client();
+    let client = serve_on(&backend, pool, &["seen:fence=billing"]).await;
     let token = client.acquire_for("billing", "1h").await;
     let timeout = async || {
         let request = client.request("POST", "/v1/fences/billing/tables/seen");

@@ -282,7 +282,7 @@ async fn lists_of_many_values_leave_few_prepared_statements() {
         "recent:key=id:fence=billing",
         "prepared:key=word:fence=billing",
     ];
-    let served = ServedTables::start(&[INVOICES, create], &tables).await;
+    let served = ServedTables::on_one_session(&[INVOICES, create], &tables).await;
     let requests = r#"
         PATCH billing/tables/invoice/1 | token: $t | {"paid": true}
         GET billing/tables/recent?id=gt.(0|1|2|3|4|5)
@@ -295,7 +295,8 @@ async fn lists_of_many_values_leave_few_prepared_statements() {
 
 #[tokio::test]
 async fn repeated_filter_is_prepared_once() {
-    let served = ServedTables::start(&[INVOICES, PREPARED], &["listed:key=id:fence-column=ledger"]).await;
+    let served =
+        ServedTables::on_one_session(&[INVOICES, PREPARED], &["listed:key=id:fence-column=ledger"]).await;
     let requests = r#"
         GET billing/tables/listed?paid=eq.false(|||) -> 200 | [{"id": 1, "prepared": 1}]
         GET billing/tables/listed?paid=eq.false&after=(0|-1|-2) -> 200 | [{"id": 1, "prepared": 2}]

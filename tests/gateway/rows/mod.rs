@@ -17,6 +17,7 @@ mod like_psql;
 mod lists;
 mod outcomes;
 mod paging_cost;
+mod plain_tables;
 mod preferences;
 mod refusals;
 mod requests;
@@ -27,14 +28,18 @@ mod server_languages;
 mod session_reset;
 mod store_connections;
 mod table_rules;
+mod tenants;
 mod time_zones;
 mod transaction_calls;
+mod user_errors;
 mod values;
 mod whole_numbers;
 
 use std::sync::Arc;
 
-use fencegate::internal::gateway::Config;
+use fencegate::internal::{gateway::Config, store::postgres::PostgresStore};
+use sqlx::postgres::PgPoolOptions;
+use tokio::net::TcpListener;
 
 use crate::{
     in_process_gateway::InProcessGateway,
@@ -113,6 +118,13 @@ impl ServedTables {
         Self { client, sql, backend }
     }
 
+    /// Like [`Self::start`], but all requests use the same session.
+    async fn on_one_session(statements: &[&str], tables: &[&str]) -> Self {
+        let mut served = Self::start(statements, &[]).await;
+        served.client = serve_on(&served.backend, PgPoolOptions::new().max_connections(2), tables).await;
+        served
+    }
+
     /// Acquires the fence `billing`, and sends requests, in which `$t` is its token.
     async fn as_holder(&self, requests: &str) -> String {
         let token = self.client.acquire("billing").await;
@@ -133,4 +145,12 @@ async fn serve(store: &str, tables: &[&str], mut config: Config) -> HttpClient {
         .map(|table| Arc::new(table.parse().unwrap()))
         .collect();
     InProcessGateway::start(store, None, config).await.client()
+}
+
+async fn serve_on(backend: &Backend, pool: PgPoolOptions, tables: &[&str]) -> HttpClient {
+    let store = Arc::new(PostgresStore::new(pool.connect_lazy(&backend.url).unwrap()));
+    let mut config = Config::default();
+    config.tables = Vec::from_iter(tables.iter().map(|table| Arc::new(table.parse().unwrap())));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    InProcessGateway::serve(listener, backend.locks.clone(), store, config).client()
 }

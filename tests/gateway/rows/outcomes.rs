@@ -151,15 +151,14 @@ async fn trigger_that_swallows_the_cancel_is_terminated() {
         create trigger stubborn before update on invoice for each row execute function stubborn()";
     let mut served = ServedTables::start_with(&[INVOICES, stubborn], TABLES, impatient()).await;
     let token = served.client.acquire("billing").await;
-    let problem = set_note(&served, &token, "late")
+    set_note(&served, &token, "late")
         .await
-        .problem(503, "outcome-unknown");
-    assert_eq!(problem["may_still_commit"], false);
+        .problem(503, "statement-cancelled");
     assert_eq!(served.sql.text(ACTIVE_WRITES).await, "0");
 }
 
 async fn write_whose_connection_breaks_is_over_before_its_answer(triggers: &str) {
-    let mut served = ServedTables::start(&[INVOICES, SLOW_TRIGGER, triggers], TABLES).await;
+    let mut served = ServedTables::invoices(triggers).await;
     let port = served.backend.postgres.as_ref().unwrap().port();
     let proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
     let url = served
@@ -168,10 +167,12 @@ async fn write_whose_connection_breaks_is_over_before_its_answer(triggers: &str)
         .replace(&port.to_string(), &proxy.addr().port().to_string());
     served.client = serve(&url, TABLES, Config::default()).await;
     let token = served.client.acquire("billing").await;
-    let write = tokio::spawn(set_note(&served, &token, "600").into_future());
+    let mut other = served.backend.session().await;
+    other.must("begin; select from invoice for update").await;
+    let write = tokio::spawn(set_note(&served, &token, "late").into_future());
     served
         .sql
-        .until("select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'")
+        .until("select count(*) = 1 from pg_locks where not granted")
         .await;
     // Postgres does not notice that its client is gone, and would go on to commit.
     proxy.cut();
@@ -183,6 +184,7 @@ async fn write_whose_connection_breaks_is_over_before_its_answer(triggers: &str)
         response.problem(503, "store-unavailable");
     }
     assert_eq!(served.sql.text(ACTIVE_WRITES).await, "0");
+    other.must("commit").await;
     assert_eq!(served.rows("invoice").await, "(7,f,first)");
 }
 

@@ -229,3 +229,25 @@ impl ServedTables {
         self.client = super::serve(&self.backend.url, &tables, Default::default()).await;
     }
 }
+
+#[tokio::test]
+async fn page_that_its_size_cuts_short_computes_only_its_own_rows() {
+    let create = "
+        create sequence computed;
+        create type body as enum ('long');
+        create function expand(body) returns json language sql
+            as $$ select nextval('computed'); select to_json(repeat('x', 1 << 20)) $$;
+        create cast (body as json) with function expand;
+        create table document (id int primary key, body body default 'long');
+        insert into document select generate_series(1, 200)";
+    let mut served = ServedTables::start(&[create], &["document:fence=billing"]).await;
+    let page = served.client.get("/v1/fences/billing/tables/document?limit=200");
+    assert_eq!(page.await.expect(200).json().as_array().unwrap().len(), 3);
+    let computed: u32 = served
+        .sql
+        .text("select last_value from computed")
+        .await
+        .parse()
+        .unwrap();
+    assert!(computed <= 6, "{computed}");
+}

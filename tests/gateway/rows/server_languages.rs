@@ -21,8 +21,8 @@ const LANGUAGES: &[&str] = &[
 const WARNING_TRIGGER: &str = "
     create function warn() returns trigger language plpgsql as $$
         begin raise warning 'overdue'; set local synchronous_commit = local; return new; end $$;
-    create trigger warn before update on invoice for each row when (new.note = 'warn')
-        execute function warn()";
+    create constraint trigger warn after update on invoice initially deferred
+        for each row when (new.note = 'warn') execute function warn()";
 
 /// A database with invoices, whose synchronous standby is missing.
 struct UnreplicatedDatabase {

@@ -1,4 +1,4 @@
-//! A call or a trigger leaves nothing in its session for the next tenant, and removes nothing that was there before.
+//! A request leaves nothing in its session for the next tenant, and removes nothing that was there before.
 
 use std::sync::Arc;
 
@@ -49,11 +49,15 @@ const ROLES: &str = "
     create role owner superuser; create role tokyo in role pg_read_all_data, pg_write_all_data;
     create role gateway login noinherit in role owner, tokyo";
 
-async fn gateway(url: &str, functions: &[&str]) -> HttpClient {
+fn config(functions: &[&str]) -> Config {
     let function = |name| Arc::new(format!("{name}:fence-argument=tenant").parse().unwrap());
     let mut config = Config::default();
     config.functions = functions.iter().map(function).collect();
-    serve(url, &[], config).await
+    config
+}
+
+async fn gateway(url: &str, functions: &[&str]) -> HttpClient {
+    serve(url, &[], config(functions)).await
 }
 
 async fn call(client: &HttpClient, tenant: &str, token: &str, function: &str, status: u16) -> Value {
@@ -115,7 +119,7 @@ async fn pooled_session_keeps_its_encoding_and_the_settings_of_connect_query() {
 }
 
 #[tokio::test]
-async fn pooled_session_keeps_a_custom_setting_that_no_function_names() {
+async fn pooled_session_keeps_a_custom_setting_that_a_function_reads() {
     let backend = Backend::postgres().await;
     backend.session().await.must(FUNCTIONS).await;
     let startup = "connect_query='set app.region = europe'";
@@ -187,7 +191,7 @@ async fn function_that_uses_the_row_type_of_its_temporary_table_can_be_called_ag
 }
 
 #[tokio::test]
-async fn temporary_table_closes_a_direct_session_and_is_dropped_from_a_pooled_one() {
+async fn temporary_table_closes_its_session() {
     let backend = Backend::postgres().await;
     let create = "create function keep(tenant text) returns int language plpgsql as $$ begin
                       create temporary table report ();
@@ -200,39 +204,155 @@ async fn temporary_table_closes_a_direct_session_and_is_dropped_from_a_pooled_on
         let token = client.acquire_for(tenant, "1h").await;
         let first = call(&client, tenant, &token, "keep", 200).await;
         let second = call(&client, tenant, &token, "keep", 200).await;
-        assert_eq!(first == second, tenant == "pooled");
+        assert_ne!(first, second);
     }
 }
 
 #[tokio::test]
-async fn call_succeeds_and_its_session_is_closed_if_the_reset_fails() {
+async fn request_keeps_its_result_and_its_session_is_closed_if_the_reset_fails() {
     let backend = Backend::postgres().await;
     let mut sql = backend.session().await;
-    // The reset reads pg_depend.
     let create = "
-        create role owner superuser; create role gateway login noinherit in role owner;
-        alter role gateway set role = owner;
-        create function process(tenant text) returns int return pg_backend_pid();
-        create function demote(tenant text) returns int language plpgsql as $$ begin
-            revoke select on pg_depend from public;
-            alter role owner nosuperuser;
-            return pg_backend_pid();
-        end $$";
+        create table visit (tenant text, process int default pg_backend_pid());
+        create function visit(tenant text) returns void language plpgsql as $$ begin
+            insert into visit values (tenant);
+            perform pg_advisory_lock(42), set_config('app.tenant', tenant, false);
+        end $$;
+        create function fail(tenant text) returns void language plpgsql
+            as $$ begin perform visit(tenant); raise 'closed'; end $$";
     sql.must(create).await;
-    let client = gateway(
-        &backend.url.replace("postgres@", "gateway@"),
-        &["process", "demote"],
+    sql.rewrite_function(
+        "reset_session",
+        "perform pg_catalog.pg_advisory_unlock_all()",
+        "perform 1 / 0",
     )
     .await;
-    let token = client.acquire_for("tokyo", "1h").await;
-    let first = call(&client, "tokyo", &token, "demote", 200).await;
-    assert_eq!(
-        sql.run("select from pg_roles where rolname = 'owner' and not rolsuper")
-            .await,
-        Ok(1)
-    );
-    sql.must("alter role owner superuser").await;
-    assert_ne!(call(&client, "tokyo", &token, "process", 200).await, first);
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    for (tenant, url) in [("direct", &backend.url), ("pooled", &pooler.url())] {
+        let client = gateway(url, &["visit", "fail"]).await;
+        let token = client.acquire_for(tenant, "1h").await;
+        for (function, status) in [("visit", 204), ("fail", 409), ("visit", 204)] {
+            call(&client, tenant, &token, function, status).await;
+            sql.until("select count(*) = 0 from pg_locks where objid = 42")
+                .await;
+        }
+    }
+    assert_eq!(sql.text("select count(distinct process) from visit").await, "4");
+}
+
+/// Each request of Tokyo's runs `remember` in another way. `seen` has what the next insert finds.
+const WAYS_TO_RUN_CODE: &str = "
+    create extension pg_trgm;
+    create function remember(tenant text) returns text language plpgsql as $$ begin
+        perform pg_advisory_lock(42), set_limit(0.9);
+        return set_config('app.' || 'tenant', tenant, false);
+    end $$;
+    create table seen (tenant text, id serial primary key,
+                       found text default concat(current_setting('app.tenant', true), show_limit()));
+    create function dynamic() returns trigger language plpgsql
+        as $$ begin execute format('select %I($1)', tg_argv[0]) using new.tenant; return new; end $$;
+    create table by_trigger (tenant text primary key);
+    create trigger t before insert on by_trigger for each row execute function dynamic('remember');
+    create table by_default (tenant text primary key, note text default set_config('app.tenant', 'x', false));
+    create domain name_of_tenant as text check (remember(value) is not null);
+    create table by_domain (tenant text primary key, note name_of_tenant default 'x');
+    create view by_read as select 'tokyo' as tenant, remember('tokyo');
+    create function by_body(tenant text) returns text begin atomic select remember(tenant); end;
+    create function by_failure(tenant text) returns void language plpgsql
+        as $$ begin perform remember(tenant); raise 'closed'; end $$";
+
+#[tokio::test]
+async fn request_leaves_nothing_whichever_code_it_runs() {
+    for is_pooled in [false, true] {
+        let backend = Backend::postgres().await;
+        let mut sql = backend.session().await;
+        sql.must(WAYS_TO_RUN_CODE).await;
+        let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+        let url = if is_pooled {
+            pooler.url()
+        } else {
+            backend.url.clone()
+        };
+        let tables = [
+            "seen",
+            "by_trigger",
+            "by_default",
+            "by_domain",
+            "by_read:key=tenant",
+        ];
+        let tables = tables.map(|table| format!("{table}:fence-column=tenant"));
+        let client = serve(
+            &url,
+            &tables.each_ref().map(String::as_str),
+            config(&["by_body", "by_failure"]),
+        )
+        .await;
+        let tokyo = client.acquire_for("tokyo", "1h").await;
+        let london = client.acquire_for("london", "1h").await;
+        for request in [
+            "POST tokyo/tables/by_trigger | token: $tokyo | {} -> 201",
+            "POST tokyo/tables/by_trigger | token: $tokyo | idempotency-key: k | [{}] -> 409 row-refused",
+            "POST tokyo/tables/by_default | token: $tokyo | {} -> 201",
+            "POST tokyo/tables/by_domain | token: $tokyo | {} -> 201",
+            "GET tokyo/tables/by_read -> 200",
+            "GET tokyo/tables/by_read/tokyo | token: $tokyo -> 200",
+            "POST tokyo/functions/by_body | token: $tokyo -> 200",
+            "POST tokyo/functions/by_failure | token: $tokyo -> 409 row-refused",
+        ] {
+            client.exchange([("tokyo", &tokyo)], request).await;
+            // A read is reset after its response.
+            sql.until("select count(*) = 0 from pg_locks where objid = 42")
+                .await;
+            let next = r#"POST london/tables/seen | token: $london | prefer: return=representation | {}
+                          -> 201 | {"found": "0.3"}"#;
+            client.exchange([("london", &london)], next).await;
+        }
+    }
+}
+
+/// PL/pgSQL remembers the array type of the table that the failed call has rolled back.
+#[tokio::test]
+async fn function_with_a_temporary_table_works_after_a_failed_call() {
+    let backend = Backend::postgres().await;
+    let create = "
+        set check_function_bodies = off;
+        create function lines() returns int language plpgsql as $$
+            declare lines report[] := array(select r from report r);
+            begin return cardinality(lines); end $$;
+        create function report(tenant text, is_valid bool) returns int language plpgsql as $$ begin
+            create temporary table report as select 1 as amount;
+            if lines() = 1 and not is_valid then raise 'invalid'; end if;
+            return lines();
+        end $$";
+    backend.session().await.must(create).await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    for (tenant, url) in [("direct", &backend.url), ("pooled", &pooler.url())] {
+        let client = gateway(url, &["report"]).await;
+        let token = client.acquire_for(tenant, "1h").await;
+        let requests = r#"
+            POST $tenant/functions/report | token: $t | {"is_valid": false} -> 409 row-refused
+            POST $tenant/functions/report | token: $t | {"is_valid": true} -> 200
+            POST $tenant/functions/report | token: $t | idempotency-key: k | {"is_valid": false} -> 409 row-refused
+            POST $tenant/functions/report | token: $t | idempotency-key: k | {"is_valid": true} -> 200
+        "#;
+        client
+            .exchange([("t", &token), ("tenant", tenant)], requests)
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn read_commits_what_its_view_writes() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    let create = "create table access (id serial);
+                  create function log_access() returns int language sql
+                      as 'insert into access default values returning id';
+                  create view secret as select log_access() as id";
+    sql.must(create).await;
+    let client = serve(&backend.url, &["secret:key=id:fence=billing"], Config::default()).await;
+    client.exchange([], "GET billing/tables/secret -> 200").await;
+    sql.until("select count(*) = 1 from access").await;
 }
 
 #[tokio::test]
@@ -394,7 +514,7 @@ async fn commit_is_durable_after_the_reset() {
         let request = client.request("POST", &format!("/v1/fences/{tenant}/functions/idle"));
         let response = tokio::spawn(request.token(&token).into_future());
         let waits = "select count(*) > 0 from pg_stat_activity
-                      where wait_event = 'SyncRep' and query like '%pg_my_temp_schema%'";
+                      where wait_event = 'SyncRep' and query like '%reset_session%'";
         sql.until(waits).await;
         set_standby(&mut sql, "").await;
         response.await.unwrap().expect(200);

@@ -111,7 +111,7 @@ async fn policy_that_reads_an_unknown_setting_is_named_with_a_remedy(triggers: &
         GET billing/tables/invoice
         POST billing/tables/invoice | token: $t | ({"id": 8}|[{"id": 8}, {"id": 9}])
         (GET|PUT|PATCH|DELETE) billing/tables/invoice/7 | token: $t | {"note": "x"}
-        -> 500 internal | {"detail": "*policy*reads a setting*add a policy*"}
+        -> 500 internal | {"detail": "*policy*reads a setting*--fence-setting*add a policy*"}
     "#;
     served.client.exchange([("t", &token)], requests).await;
     let remedy = "alter policy tenant on invoice to postgres;

@@ -9,7 +9,9 @@ use fencegate::{
     internal::{
         connect, gateway,
         gateway::Config,
-        store::{FindingEffect, Function, ServedFinding, SessionSettings, Store, StoreError, Table},
+        store::{
+            FenceSetting, FindingEffect, Function, ServedFinding, SessionSettings, Store, StoreError, Table,
+        },
     },
 };
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -68,6 +70,12 @@ pub struct ServeCommand {
     /// claim:fence-argument=tenant_id:fence-prefix=tenant:
     #[arg(long, value_name = "FUNCTION,...", env, value_delimiter = ',')]
     function: Vec<Function>,
+    /// Setting of Postgres that tells your policies the tenant of each request, such as app.tenant_id
+    ///
+    /// Its value is the request's fence without its prefix. It applies to tables with a fence column, and to
+    /// functions with a fence argument, which must all have the same prefix.
+    #[arg(long, value_name = "NAME", env)]
+    fence_setting: Option<String>,
     /// Time zone of defaults, triggers and functions, such as Europe/Berlin
     ///
     /// The default is the zone that psql would have with the gateway's login.
@@ -105,6 +113,7 @@ impl ServeCommand {
         self.authentication.apply(&mut config)?;
         self.limits.apply(&mut config);
         self.check_served_names()?;
+        self.fence_setting()?;
         config.monitored_jobs.clone_from(&self.monitor_job);
         config.tables = shared(&self.table);
         config.functions = shared(&self.function);
@@ -118,6 +127,14 @@ impl ServeCommand {
         config.may_advertise()?;
         config.may_listen(self.listen)?;
         Ok(config)
+    }
+
+    fn fence_setting(&self) -> anyhow::Result<Option<FenceSetting>> {
+        // An empty variable counts as unset.
+        let name = self.fence_setting.as_deref().filter(|name| !name.is_empty());
+        name.map(str::parse)
+            .transpose()
+            .map_err(|error| anyhow::anyhow!("--fence-setting: {error}"))
     }
 
     fn check_served_names(&self) -> anyhow::Result<()> {
@@ -159,6 +176,8 @@ impl ServeCommand {
         store.set_session_settings(SessionSettings {
             time_zone: self.time_zone.clone().filter(|zone| !zone.is_empty()),
             date_style: self.date_style.clone().filter(|style| !style.is_empty()),
+            // `config` reports an invalid name.
+            fence_setting: self.fence_setting().ok().flatten(),
         });
         store
             .check_served(&shared(&self.table), &shared(&self.function))

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-/// The relations that all prepared lists may read together. sqlx caches 100 statements.
+/// The relations that all prepared lists may read together.
 const MAX_RELATIONS: usize = 64;
 
 /// After this many lists did not fit, the prepared statements are closed, because they may no longer be the

@@ -3,7 +3,7 @@
 
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
-use super::{FIRE_DEFERRED_TRIGGERS, Rereads, RowWriter, classify, failure::malformed_result};
+use super::{FIRE_DEFERRED_TRIGGERS, Reread, Rereads, RowWriter, classify, failure::malformed_result};
 use crate::{
     database::postgres::column,
     store::{
@@ -28,16 +28,24 @@ impl RowWriter<'_> {
         if !self.optional_rereads.is_empty() {
             Box::pin(self.reread_if_possible(written)).await?;
         }
+        if self
+            .rereads
+            .values()
+            .any(|reread| self.is_of_other_caller(reread))
+        {
+            // The commit's own statement could not see all rows.
+            let rereads = std::mem::take(&mut self.rereads);
+            let fired = self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await;
+            fired.map_err(classify)?;
+            Box::pin(self.read_rows_again(&rereads, written))
+                .await
+                .map_err(classify)?;
+        }
         let last = self.last_statement(key, written).await?;
         let fires_triggers = last.is_some() || self.written_bulk.is_some();
         let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
         statements.extend(last.as_deref());
-        let committed = if self.definitions.needs_reset() {
-            self.session.commit_and_reset(&statements).await
-        } else {
-            self.session.commit(&statements).await
-        };
-        match committed {
+        match self.session.commit(&statements).await {
             Ok(_) if self.rereads.is_empty() => Ok(()),
             Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),
             Err(error) => Err(match self.written_bulk.take() {
@@ -51,16 +59,48 @@ impl RowWriter<'_> {
     /// fail if a function has changed the role or a setting. That must not fail a transaction that could
     /// commit, so the read runs under a savepoint.
     async fn reread_if_possible(&mut self, written: &mut [WriteResult]) -> Result<(), StoreError> {
-        let (versions, body) = reread_results(&self.optional_rereads, written);
-        let query = sqlx::query(AssertSqlSafe(format!("select {versions}, {body}")));
+        let rereads = std::mem::take(&mut self.optional_rereads);
+        let caller = self.session.caller().cloned();
         self.session.control("savepoint reread").await?;
-        match self.session.fetch(query.persistent(false)).await {
-            Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),
+        match self.read_rows_again(&rereads, written).await {
+            Ok(()) => Ok(()),
             Err(_) if self.session.is_usable() => {
-                Ok(self.session.control("rollback to savepoint reread").await?)
+                self.session.control("rollback to savepoint reread").await?;
+                if let Some(caller) = &caller {
+                    self.switch_caller(caller).await?;
+                }
+                Ok(())
             }
             Err(error) => Err(classify(error)),
         }
+    }
+
+    fn is_of_other_caller(&self, reread: &Reread) -> bool {
+        reread.caller.is_some() && reread.caller.as_ref() != self.session.caller()
+    }
+
+    /// Reads rows again, and updates their results. Each caller's rows need a statement of their own.
+    async fn read_rows_again(
+        &mut self,
+        rereads: &Rereads<'_>,
+        written: &mut [WriteResult],
+    ) -> Result<(), sqlx::Error> {
+        let last_caller = self.session.caller().cloned();
+        let mut rereads = Vec::from_iter(rereads.values());
+        rereads.sort_by_key(|reread| reread.caller.as_ref().map(|caller| &caller.fence));
+        for group in rereads.chunk_by(|one, other| one.caller == other.caller) {
+            if let Some(caller) = &group[0].caller {
+                self.switch_caller(caller).await?;
+            }
+            let (versions, body) = reread_results(group.iter().copied(), written);
+            let query = sqlx::query(AssertSqlSafe(format!("select {versions}, {body}")));
+            let rows = self.session.fetch(query.persistent(false)).await?;
+            update_results(written, &rows).ok_or(sqlx::Error::RowNotFound)?;
+        }
+        if let Some(caller) = &last_caller {
+            self.switch_caller(caller).await?;
+        }
+        Ok(())
     }
 
     /// Returns the last statement before the commit, if one is needed. It stores the response under the
@@ -73,7 +113,7 @@ impl RowWriter<'_> {
         if key.is_none() && self.rereads.is_empty() {
             return Ok(None);
         }
-        let (versions, reread_body) = reread_results(&self.rereads, written);
+        let (versions, reread_body) = reread_results(self.rereads.values(), written);
         let reread = format!("select {versions} as versions, {reread_body} as body");
         let Some(key) = key else {
             return Ok(Some(reread));
@@ -106,7 +146,10 @@ impl RowWriter<'_> {
 
 /// Returns two SQL expressions: an array with the final version of each operation, and the body of a row that
 /// is read again.
-fn reread_results<'a>(rereads: &'a Rereads<'_>, written: &[WriteResult]) -> (String, &'a str) {
+fn reread_results<'a>(
+    rereads: impl Iterator<Item = &'a Reread>,
+    written: &[WriteResult],
+) -> (String, &'a str) {
     let mut versions = column(written, |result| {
         result
             .version
@@ -114,7 +157,7 @@ fn reread_results<'a>(rereads: &'a Rereads<'_>, written: &[WriteResult]) -> (Str
     });
     let mut body = "null::text";
     // If a trigger has deleted the row, the result stays as it was written.
-    for reread in rereads.values() {
+    for reread in rereads {
         versions[reread.index] = format!("coalesce({}, {})", reread.version, versions[reread.index]);
         if let Some(json) = &reread.json {
             body = json;

@@ -7,7 +7,7 @@ use super::{
     types::Shape,
 };
 use crate::{
-    database::{DatabaseError, SqlClass, SqlState},
+    database::{DatabaseError, SqlClass, SqlState, postgres::is_from_foreign_server},
     store::{
         RowError, RowKey, StoreError, Version, Violation,
         postgres::request::{
@@ -107,6 +107,15 @@ pub(super) fn classify(error: sqlx::Error) -> StoreError {
         (SqlClass::Fencegate, _) => RowError::OtherFence(violation),
         // Whatever a trigger or a function raises is meant for the caller, unless it asks for a retry.
         _ if is_raised(&error) && class != SqlClass::TransactionRollback => RowError::Constraint(violation),
+        // These have the codes of an outage, but the database is healthy.
+        (_, Some(SqlState::ConfigurationLimitExceeded)) => RowError::Constraint(violation),
+        (_, code)
+            if class.is_outage()
+                && code != Some(SqlState::QueryCancelled)
+                && is_from_foreign_server(&error) =>
+        {
+            RowError::Constraint(violation)
+        }
         (_, Some(SqlState::UndefinedObject))
             if of_postgres(&error).and_then(PgDatabaseError::file) == Some(SETTINGS_FILE) =>
         {

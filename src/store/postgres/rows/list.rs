@@ -20,15 +20,15 @@ use crate::{
     database::SqlState,
     name::FenceName,
     store::{
-        RowError, RowPage, RowQuery, Served, StoreError, Table,
+        Reader, RowError, RowPage, RowQuery, Served, StoreError, Table,
         postgres::request::{
+            caller::Caller,
             request_session::RequestSession,
             runner::{Prepared, Request},
             statement::all_of,
         },
         rows::{Filter, Predicate},
     },
-    token::TokenDigest,
 };
 
 /// SQLSTATEs of a filter that does not fit the type of its column: no such operator, and a type mismatch.
@@ -45,8 +45,7 @@ const TYPES_WITHOUT_SETTINGS: [&str; 4] = ["smallint", "integer", "bigint", "uui
 
 pub(in crate::store::postgres) struct ListRequest<'a> {
     pub table: &'a Table,
-    pub fence: &'a FenceName,
-    pub token: Option<TokenDigest>,
+    pub reader: Reader<'a>,
     pub query: &'a RowQuery,
     pub max_length: usize,
 }
@@ -58,11 +57,15 @@ impl Request for ListRequest<'_> {
     const WRITES: bool = false;
 
     fn fence(&self) -> Option<&FenceName> {
-        Some(self.fence)
+        Some(self.reader.fence)
     }
 
     fn served(&self) -> Vec<Served<'_>> {
         vec![Served::Table(self.table)]
+    }
+
+    fn caller(&self, definitions: &Definitions) -> Option<Caller> {
+        definitions.caller_of_read(self.reader, self.table)
     }
 
     async fn attempt(
@@ -72,7 +75,7 @@ impl Request for ListRequest<'_> {
         _: Prepared<'_>,
     ) -> Result<RowPage, StoreError> {
         let result = self.read(session, definitions).await;
-        read_token::explain(session, self.fence, self.token, result).await
+        read_token::explain(session, self.reader.fence, self.reader.token, result).await
     }
 }
 
@@ -82,10 +85,10 @@ impl ListRequest<'_> {
         session: &mut RequestSession,
         definitions: &Definitions,
     ) -> Result<RowPage, StoreError> {
-        let scope = Scope::new(definitions.table(self.table), self.fence)?;
+        let scope = Scope::new(definitions.table(self.table), self.reader.fence)?;
         let list = List::new(scope, self.query, self.max_length)?;
         let mut sql = StatementBuilder::new(scope);
-        let check = read_token::begin(session, scope, self.token, &mut sql).await?;
+        let check = read_token::begin(session, scope, self.reader.token, &mut sql).await?;
         let error = match list.fetch(session, sql, check).await {
             Ok(rows) => return list.page(rows.first().ok_or(sqlx::Error::RowNotFound)?),
             Err(error) => error,
@@ -241,6 +244,8 @@ impl<'a> List<'a> {
 
     /// Returns a query that makes a page of these rows. Its one row has the JSON objects that fit, whether
     /// more rows follow, whether a key is ambiguous, and the position of the last object.
+    ///
+    /// Postgres computes a row of `measured` only when it is needed, so it stops at the first that does not fit.
     fn select_page(&self, sql: &StatementBuilder<'a>, rows: &str) -> String {
         let mut texts = String::new();
         let mut length = String::from("octet_length(json) + 1");
@@ -254,13 +259,15 @@ impl<'a> List<'a> {
                 &format!(", (array_agg(p{index}) filter (where fits))[count(*) filter (where fits)]");
         }
         format!(
-            "select string_agg(json, ',') filter (where fits), bool_and(fits) is false,
+            "with measured as materialized (
+                 select *, row_number() over so_far as number, {is_ambiguous} as is_ambiguous,
+                        row_number() over so_far <= {limit}
+                        and sum({length}) over so_far <= {max_length} as fits
+                   from (select {json} as json {texts} from ({rows}) t offset 0) page
+                 window so_far as (rows unbounded preceding))
+             select string_agg(json, ',') filter (where fits), bool_and(fits) is false,
                     bool_or(is_ambiguous) is true {last_position}
-               from (select *, {is_ambiguous} as is_ambiguous,
-                            row_number() over so_far <= {limit}
-                            and sum({length}) over so_far <= {max_length} as fits
-                       from (select {json} as json {texts} from ({rows}) t offset 0) page
-                     window so_far as (rows unbounded preceding)) measured",
+               from (select * from measured limit (select number from measured where not fits limit 1)) needed",
             is_ambiguous = self.is_ambiguous(),
             json = self.row_json(sql),
             limit = self.query.limit,

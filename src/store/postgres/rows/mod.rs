@@ -32,6 +32,7 @@ pub(super) use self::{
     read::ReadRequest,
 };
 use super::request::{
+    caller::Caller,
     idempotency::RequestKey,
     request_session::RequestSession,
     statement::{Parameters, enter_fences},
@@ -71,6 +72,8 @@ type Rereads<'a> = BTreeMap<(&'a str, RowKey), Reread>;
 struct Reread {
     /// The index of the operation.
     index: usize,
+    /// For whom the row was written. A policy may hide it from the transaction's other callers.
+    caller: Option<Caller>,
     version: String,
     json: Option<String>,
 }
@@ -99,6 +102,11 @@ impl<'a> RowWriter<'a> {
     /// response.
     pub(super) fn store_key_in_statement(&mut self, key: Option<&'a RequestKey<'a>>) {
         self.statement_key = key;
+    }
+
+    /// Runs the further operations for this caller.
+    pub(super) async fn switch_caller(&mut self, caller: &Caller) -> Result<(), sqlx::Error> {
+        self.session.switch_caller(caller).await
     }
 
     /// Returns whether a written row of this table may change again before the commit.

@@ -12,19 +12,18 @@ use super::{
 use crate::{
     name::FenceName,
     store::{
-        JsonRow, RowError, RowKey, Served, StoreError, Table, Version, Violation,
+        JsonRow, Reader, RowError, RowKey, Served, StoreError, Table, Version, Violation,
         postgres::request::{
+            caller::Caller,
             request_session::RequestSession,
             runner::{Prepared, Request},
         },
     },
-    token::TokenDigest,
 };
 
 pub(in crate::store::postgres) struct ReadRequest<'a> {
     pub table: &'a Table,
-    pub fence: &'a FenceName,
-    pub token: Option<TokenDigest>,
+    pub reader: Reader<'a>,
     pub key: &'a RowKey,
     pub max_length: usize,
 }
@@ -36,11 +35,15 @@ impl Request for ReadRequest<'_> {
     const WRITES: bool = false;
 
     fn fence(&self) -> Option<&FenceName> {
-        Some(self.fence)
+        Some(self.reader.fence)
     }
 
     fn served(&self) -> Vec<Served<'_>> {
         vec![Served::Table(self.table)]
+    }
+
+    fn caller(&self, definitions: &Definitions) -> Option<Caller> {
+        definitions.caller_of_read(self.reader, self.table)
     }
 
     async fn attempt(
@@ -50,7 +53,7 @@ impl Request for ReadRequest<'_> {
         _: Prepared<'_>,
     ) -> Result<Option<JsonRow>, StoreError> {
         let result = self.read(session, definitions).await;
-        read_token::explain(session, self.fence, self.token, result).await
+        read_token::explain(session, self.reader.fence, self.reader.token, result).await
     }
 }
 
@@ -60,12 +63,12 @@ impl ReadRequest<'_> {
         session: &mut RequestSession,
         definitions: &Definitions,
     ) -> Result<Option<JsonRow>, StoreError> {
-        let scope = Scope::new(definitions.table(self.table), self.fence)?;
+        let scope = Scope::new(definitions.table(self.table), self.reader.fence)?;
         let key = scope.own_key(self.key)?;
         let mut sql = StatementBuilder::new(scope);
         let (table, json) = (&scope.table.identifier, at_most(self.max_length, ROW_JSON));
         let (is_own, has_key, types) = (sql.is_own(), sql.has_key(&key), sql.require_cached_types());
-        let check = read_token::begin(session, scope, self.token, &mut sql).await?;
+        let check = read_token::begin(session, scope, self.reader.token, &mut sql).await?;
         let statement = {
             let query = format_args!(
                 "select {json} from {table} t where (select {types}) and {is_own} and {has_key} limit 2"

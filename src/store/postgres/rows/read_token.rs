@@ -21,7 +21,7 @@ pub(super) async fn begin(
     token: Option<TokenDigest>,
     sql: &mut StatementBuilder<'_>,
 ) -> Result<Option<String>, StoreError> {
-    session.begin_if_pooled().await?;
+    session.begin_if_needed().await?;
     let Some(token) = token else {
         return Ok(None);
     };

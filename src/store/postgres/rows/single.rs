@@ -266,6 +266,11 @@ impl<'a> RowWriter<'a> {
         let json = || select(&at_most(self.transaction.limits.max_length, ROW_JSON));
         Ok(Reread {
             index,
+            caller: self
+                .session
+                .caller()
+                .filter(|_| scope.table.has_row_security)
+                .cloned(),
             version: select(ROW_VERSION),
             json: self.transaction.returns_rows.then(json),
         })

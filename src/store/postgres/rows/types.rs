@@ -58,6 +58,7 @@ pub(super) enum Shape {
     /// `date` and `timestamp`.
     Date,
     TimestampTz,
+    Time,
     TimeTz,
     Interval,
     /// The base type and its modifier.
@@ -162,6 +163,9 @@ impl Types {
             (Shape::Composite(fields), Some(b'{')) => self.composite_text(fields, value)?.into(),
             (Shape::Composite(_), _) => return Err("expects a composite value: send a JSON object".into()),
             (Shape::Hstore, Some(b'{')) => hstore_text(value)?.into(),
+            (Shape::Range(_), Some(b'[' | b'{')) => {
+                return Err("expects a range: send a JSON string with its bounds, such as \"[1,5)\"".into());
+            }
             _ => self.integer_text(oid, json).map_or(json.into(), Cow::Owned),
         };
         self.check(oid, &text)?;
@@ -181,6 +185,15 @@ impl Types {
         let text = text.trim_ascii();
         let reason = match self.base(oid).shape {
             _ if text.contains('\0') => "contains a NUL character, which Postgres cannot store: remove it",
+            // Postgres skips punctuation and some words, so it would read {"days":30} as 30 seconds.
+            Shape::Interval if text.starts_with(['[', '{']) => {
+                "expects an interval: send a JSON string, such as \"30 days\" or \"P30D\""
+            }
+            Shape::Date | Shape::TimestampTz | Shape::Time | Shape::TimeTz
+                if text.starts_with(['[', '{']) =>
+            {
+                "expects a date or a time: send a JSON string in ISO 8601"
+            }
             Shape::Date | Shape::TimestampTz if whole_digits(text) > Some(MAX_DATE_DIGITS) => {
                 "expects a date, not seconds since 1970: send ISO 8601, such as \"2026-12-27T09:30:00Z\""
             }

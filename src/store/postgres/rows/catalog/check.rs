@@ -1,10 +1,10 @@
 //! Checks the served tables and functions, for the gateway's start and for `fencegate doctor`.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc};
 
 use sqlx::{AssertSqlSafe, Row};
 
-use super::{Catalog, FunctionDefinition, TableDefinition};
+use super::{Catalog, FunctionDefinition, ServedObjects, TableDefinition};
 use crate::{
     database::{DatabaseError, postgres as database},
     store::{FindingEffect, Function, FunctionFence, ServedFinding, StoreError, Table, TableFence},
@@ -12,15 +12,17 @@ use crate::{
 
 impl Catalog {
     /// Checks whether these tables and functions can be served together, and returns all findings. The first
-    /// call also sets `writable`, against which later reads of a table's definition are checked.
+    /// call also sets `served`, against which later reads of a table's definition are checked.
     pub(in crate::store::postgres) async fn check(
         &self,
         tables: &[Arc<Table>],
         functions: &[Arc<Function>],
     ) -> Result<Vec<ServedFinding>, StoreError> {
         // Before any query, because the gateway also starts while the database is down.
-        let writable = tables.iter().filter(|table| table.key.is_none());
-        let _ = self.writable.set(writable.cloned().collect());
+        let _ = self.served.set(ServedObjects {
+            tables: tables.to_vec(),
+            functions: functions.to_vec(),
+        });
         if !tables.is_empty() || !functions.is_empty() {
             match self.time_settings().await {
                 Ok(_) => {}
@@ -43,7 +45,7 @@ impl Catalog {
             }
             match self.read_table(table).await {
                 Ok(definition) => {
-                    findings.extend(self.check_privileges(table, &definition).await?);
+                    findings.extend(self.check_table(table, &definition).await?);
                     fences_and_prefixes.push(match &definition.fence {
                         TableFence::Fixed(fence) => fence.as_str().to_owned(),
                         TableFence::Column(source) => source.prefix.clone(),
@@ -58,12 +60,21 @@ impl Catalog {
                 FunctionFence::Fixed(fence) => fence.as_str().to_owned(),
                 FunctionFence::Argument(source) => source.prefix.clone(),
             });
-            match self.function(function, Duration::ZERO).await {
+            match self.read_function(function).await {
                 Ok(definition) => {
                     findings.extend(self.check_function_privileges(function, &definition).await?);
                 }
                 Err(StoreError::Row(error)) => findings.push(error.into()),
                 Err(error) => return Err(error),
+            }
+        }
+        let is_usable = findings
+            .iter()
+            .all(|finding| finding.effect != FindingEffect::Unusable);
+        if is_usable && self.fence_setting().is_some() {
+            match self.require_one_prefix().await {
+                Err(StoreError::Row(error)) => findings.push(error.into()),
+                checked => checked?,
             }
         }
         findings.extend(self.find_patterns(&fences_and_prefixes).await);
@@ -107,8 +118,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Returns what keeps the gateway's role from using a table that can be served.
-    pub(super) async fn check_privileges(
+    /// Returns what makes requests fail for a table that can be served.
+    pub(super) async fn check_table(
         &self,
         table: &Table,
         definition: &TableDefinition,
@@ -136,11 +147,36 @@ impl Catalog {
                 remedy: row.try_get("remedy")?,
             });
         }
-        if definition.may_select && definition.has_row_security && !self.has_visible_row(definition).await {
+        for rule in definition
+            .blocking_rules
+            .iter()
+            .filter(|_| definition.is_writable)
+        {
+            findings.push(ServedFinding {
+                effect: FindingEffect::FailingRequests,
+                problem: format!(
+                    "the gateway's writes to the table {name} fail where its rule {rule} applies"
+                ),
+                remedy: Some(
+                    "replace the rule with a trigger, or write the table in a served function".into(),
+                ),
+            });
+        }
+        // Without a request, there is no tenant whose rows a policy could show.
+        let has_tenants = self.fence_setting().is_some() && definition.fence_column().is_some();
+        if definition.may_select
+            && definition.has_row_security
+            && !has_tenants
+            && !self.has_visible_row(definition).await
+        {
             findings.push(ServedFinding {
                 effect: FindingEffect::FailingRequests,
                 problem: format!("row security shows no row of {name} to the gateway's database role"),
-                remedy: Some("if the table has rows, add a policy for that role".into()),
+                remedy: Some(
+                    "if a policy reads the tenant from a setting, serve the table with a fence column, and name \
+                     that setting with --fence-setting. Otherwise, if the table has rows, add a policy for that role"
+                        .into(),
+                ),
             });
         }
         Ok(findings)

@@ -3,7 +3,7 @@
 select t.name, format('grant usage on schema %I to %I', n.nspname, current_user)
   from unnest($1::text[]) t (name),
        -- parse_ident would fail the whole query for one malformed name.
-       parse_ident(case when t.name ~ '^(("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.(?!$)|$)){1,2}$'
+       parse_ident(case when t.name ~ '^(("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)([.](?!$)|$)){1,2}$'
                         then t.name end) p (parts),
        pg_namespace n join pg_class c on c.relnamespace = n.oid
  where not has_schema_privilege(n.oid, 'usage')

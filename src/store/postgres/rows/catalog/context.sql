@@ -1,14 +1,20 @@
 -- Ends the query of table.sql or function.sql. Adds the types of `root_type` with those that they are made
--- of, and the settings that psql would have. $2 and $3 are the time zone and the date style.
-, used_type (oid) as (
-    select oid from root_type
-     union
-    select unnest(array[t.typbasetype, t.typelem]
-                  || array(select a.atttypid from pg_attribute a where a.attrelid = t.typrelid and a.attnum > 0)
-                  || array(select r.rngsubtype from pg_range r where t.oid in (r.rngtypid, r.rngmultitypid)))
-      from used_type join pg_type t on t.oid = used_type.oid
+-- of, the fingerprint of those and of `dependency`, and the settings that psql would have.
+-- $2 and $3 are the time zone and the date style.
+, used_type (oid) as materialized (
+    select unnest(fencegate.type_parts(array(select oid from root_type)))
+), fingerprint as (
+    -- A composite type has its fields in a relation.
+    select d.relations || array(select t.typrelid from pg_type t
+                                 where t.oid = any (array(select oid from used_type)) and t.typrelid <> 0)
+               as relations,
+           array(select oid from used_type) as types, d.functions
+      from dependency d
 )
 select (select json_agg(json) from description) as descriptions,
+       (select json_build_object('relations', relations::text, 'types', types::text, 'functions', functions::text,
+                                 'hash', fencegate.definition_hash(relations, types, functions))
+          from fingerprint) as fingerprint,
        (select coalesce(json_object_agg(t.oid, json_build_object(
                    'name', format_type(t.oid, -1),
                    'operator_schema', coalesce(btree.operator_schema, 'pg_catalog'),
@@ -27,7 +33,8 @@ select (select json_agg(json) from description) as descriptions,
                        when t.typtype <> 'b' then '"other"'
                        when t.typname in ('json', 'jsonb') then '"json"'
                        when t.typname in ('date', 'timestamp') then '"date"'
-                       when t.typname in ('hstore', 'interval', 'money', 'timestamptz', 'timetz') then to_json(t.typname)
+                       when t.typname in ('hstore', 'interval', 'money', 'time', 'timestamptz', 'timetz')
+                           then to_json(t.typname)
                        when t.typcategory = 'S' or t.typname in ('bytea', 'char', 'tsvector', 'xml') then '"text"'
                        else '"other"' end)), '{}')
           from pg_type t, lateral (

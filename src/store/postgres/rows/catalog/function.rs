@@ -21,7 +21,6 @@ pub(super) struct FunctionDescription {
     is_callable: bool,
     returns: Returns,
     arguments: Vec<Argument>,
-    setting_names: String,
 }
 
 #[derive(PartialEq)]
@@ -31,8 +30,6 @@ pub(in crate::store::postgres::rows) struct FunctionDefinition {
     pub schema: String,
     pub returns: Returns,
     pub arguments: Vec<Argument>,
-    /// The settings that a call may change, as the SQL literal of an array.
-    pub setting_names: String,
     pub types: Types,
 }
 
@@ -112,7 +109,6 @@ impl FunctionDefinition {
             schema: found.schema,
             returns: found.returns,
             arguments: found.arguments,
-            setting_names: found.setting_names,
             types,
         })
     }

@@ -1,6 +1,6 @@
 -- Describes the functions with the name $1, which is its name in SQL or else its exact spelling.
 with recursive spelling (parts, place) as (
-    select case when $1 ~ '^(("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.(?!$)|$)){1,2}$' then parse_ident($1) end, 1
+    select case when $1 ~ '^(("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)([.](?!$)|$)){1,2}$' then parse_ident($1) end, 1
      union all
     select string_to_array($1, '.'), 2
 ), candidate as (
@@ -19,8 +19,8 @@ with recursive spelling (parts, place) as (
            unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]), p.proargnames, p.proargmodes)
                with ordinality a (type, name, mode, place)
      where coalesce(a.mode, 'i') in ('i', 'b', 'v')
-), reached (source) as (
-    select fencegate.reached_source(prosrc || ' "' || proname || '"(', null) from candidate
+), dependency (relations, functions) as (
+    select '{}'::oid[], array(select oid from candidate)
 ), root_type (oid) as (
     select type from argument
 ), description as (
@@ -33,7 +33,6 @@ with recursive spelling (parts, place) as (
             and not exists (select from argument a join pg_type t on t.oid = a.type
                              where a.function = p.oid and t.typtype = 'p'),
         'returns', case when p.proretset then 'set' when p.prorettype = 'void'::regtype then 'nothing' else 'value' end,
-        'setting_names', quote_literal(array(select name from changeable_setting order by name)),
         'arguments', array(select json_build_object(
                                   'name', coalesce(a.name, ''), 'identifier', quote_ident(coalesce(a.name, '')),
                                   'type_oid', a.type::int8, 'is_variadic', a.mode is not distinct from 'v',

@@ -40,7 +40,9 @@ pub(super) struct RelationDescription {
     has_citus: bool,
     has_late_effects: bool,
     has_side_effects: bool,
-    setting_names: Option<String>,
+    has_plain_reads: bool,
+    has_plain_writes: bool,
+    blocking_rules: Vec<String>,
     has_children: bool,
     relations: usize,
     unique_indexes: Vec<UniqueIndex>,
@@ -64,9 +66,11 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub has_late_effects: bool,
     /// Whether a write can change other rows, by a trigger, a rule or a foreign key.
     pub has_side_effects: bool,
-    /// The settings that its triggers may change, as the SQL literal of an array. `None` if they leave
-    /// nothing in their session.
-    pub setting_names: Option<String>,
+    /// Whether a read, and a write, runs no code of the user's: see `sql/rows/table_code.sql`.
+    pub has_plain_reads: bool,
+    pub has_plain_writes: bool,
+    /// The names of the rules that Postgres rejects in the gateway's statements, which write in a `with`.
+    pub blocking_rules: Vec<String>,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
     pub has_children: bool,
     /// How many relations a query may read: this one, its partitions, and the tables behind a view.
@@ -108,6 +112,8 @@ pub(in crate::store::postgres::rows) struct Column {
     pub type_oid: TypeOid,
     /// `atttypmod` of `pg_attribute`.
     pub modifier: i32,
+    /// The type's name with its modifier, such as `numeric(12,2)`.
+    pub declared_type: String,
     pub is_generated: bool,
     /// The columns from which it is generated.
     pub generated_from: Vec<String>,
@@ -197,7 +203,9 @@ impl TableDefinition {
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
             has_side_effects: relation.has_side_effects,
-            setting_names: relation.setting_names,
+            has_plain_reads: relation.has_plain_reads,
+            has_plain_writes: relation.has_plain_writes,
+            blocking_rules: relation.blocking_rules,
             has_children: relation.has_children,
             relations: relation.relations,
             unique_indexes: relation.unique_indexes,

@@ -37,6 +37,7 @@ impl TimeSettingsSource {
         Ok(SessionSettings {
             time_zone: flags.time_zone.or(Some(defaults.time_zone)),
             date_style: flags.date_style.or(Some(defaults.date_style)),
+            ..flags
         })
     }
 }

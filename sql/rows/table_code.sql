@@ -1,0 +1,114 @@
+-- Returns whether the catalog proves that a read of a table, and a write, runs no code of the user's. Such a
+-- request is *plain*: it reads no setting of a tenant, and leaves nothing in its session. Also returns the
+-- functions on which that answer depends. Takes no lock on the table.
+--
+-- Each test is a list of what is allowed, so whatever it overlooks is slower, and not unsafe. Only parse trees
+-- name the built-in functions of an expression: pg_depend leaves them out.
+create or replace function fencegate.table_code(
+    relation oid, out has_plain_reads boolean, out has_plain_writes boolean, out functions oid[]
+) language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
+as $$
+declare
+    first_user_oid constant oid := 16384;
+    plain_nodes constant text := 'ARRAY|ARRAYCOERCEEXPR|ARRAYEXPR|BOOLEANTEST|BOOLEXPR|CASE|CASEEXPR|CASETESTEXPR|'
+        'CASEWHEN|COALESCE|COALESCEEXPR|COERCETODOMAIN|COERCETODOMAINVALUE|COERCEVIAIO|COLLATE|COLLATEEXPR|CONST|'
+        'DISTINCTEXPR|FIELDSELECT|FUNCEXPR|MINMAX|MINMAXEXPR|NAMEDARGEXPR|NULLIFEXPR|NULLTEST|OPEXPR|RELABELTYPE|'
+        'ROW|ROWEXPR|SCALARARRAYOPEXPR|SQLVALUEFUNCTION|SUBSCRIPTINGREF|VAR|WHEN';
+    -- Sequences, the clock, random UUIDs, and triggers that only check a constraint or set the time.
+    plain_functions constant name[] := '{nextval, clock_timestamp, gen_random_uuid, uuidv4, uuidv7,
+        uuid_generate_v1, uuid_generate_v1mc, uuid_generate_v4, moddatetime, unique_key_recheck,
+        RI_FKey_check_ins, RI_FKey_check_upd, RI_FKey_noaction_del, RI_FKey_noaction_upd,
+        RI_FKey_restrict_del, RI_FKey_restrict_upd}';
+    time_types constant oid[] := '{date, time, timetz, timestamp, timestamptz}'::regtype[];
+    clock constant text := '(?: (?:pg_catalog\.)? (?:now|(?:clock|statement|transaction)_timestamp) \s* \(\s*\)
+                              | (?:current_timestamp|localtimestamp) (?:\s* \(\d\))? | current_date )';
+    zone constant text := $z$ '[\w/]+' (?:::text)? $z$;
+    -- The body of a trigger that only sets columns to the current time.
+    sets_time constant text := format(
+        '(?ix) ^\s* begin \s+
+         (?: new \. (?:\w+|"\w+") \s* :?= \s*
+             (?: %1$s (?:\s+ at \s+ time \s+ zone \s+ %2$s)? | timezone \( %2$s , \s* %1$s \) ) \s* ; \s* )+
+         return \s+ new \s* ; \s* end \s* ;? \s* $', clock, zone);
+    family oid[];
+    types oid[];
+begin
+    family := array(
+        with recursive member (oid) as (
+            select relation
+             union
+            select unnest(array(select i.inhrelid from pg_inherits i where i.inhparent = member.oid)) from member)
+        table member);
+    types := fencegate.type_parts(array(select distinct a.atttypid from pg_attribute a
+                                         where a.attrelid = any (family) and a.attnum > 0));
+    with trigger as (
+        -- Bits 3 to 5 of the type are insert, delete and update. Bits 1 and 2 mean `before`, for each row.
+        select distinct t.tgfoid as function, t.tgtype & 3 = 3 as is_before_row, t.tgqual::text as condition
+          from pg_trigger t
+         where t.tgrelid = any (family) and t.tgenabled <> 'D' and t.tgtype & 28 <> 0
+           and not (starts_with(t.tgname, 'fencegate_')
+                    and t.tgfoid = any (array(select p.oid from pg_proc p
+                                               where p.proname in ('check_row', 'check_rows', 'check_statement')
+                                                 and p.pronamespace = 'fencegate'::regnamespace)))
+    ), expression (tree, is_of_write) as (
+        -- The planner may evaluate a part of these for a read, too.
+        select k.conbin::text, false from pg_constraint k where k.conrelid = any (family)
+         union select k.conbin::text, false from pg_constraint k where k.contypid = any (types)
+         union select concat(i.indexprs, i.indpred), false from pg_index i where i.indrelid = any (family)
+         union select p.partexprs::text, false from pg_partitioned_table p where p.partrelid = any (family)
+         union select s.stxexprs::text, false from pg_statistic_ext s where s.stxrelid = any (family)
+         union select d.adbin::text, (select a.attgenerated <> 'v' from pg_attribute a
+                                       where (a.attrelid, a.attnum) = (d.adrelid, d.adnum))
+                 from pg_attrdef d where d.adrelid = any (family)
+         union select t.typdefaultbin::text, true from pg_type t where t.oid = any (types)
+         union select condition, true from trigger
+    ), operator_class (oid) as (
+        select unnest(i.indclass) from pg_index i where i.indrelid = any (family)
+         union select unnest(p.partclass) from pg_partitioned_table p where p.partrelid = any (family)
+         union select c.oid from pg_opclass c
+                where c.oid >= first_user_oid and c.opcdefault and c.opcintype = any (types)
+    ), called (function, is_of_write, is_before_row) as (
+        select id[1]::oid, is_of_write, false from expression, regexp_matches(tree, 'funcid ([1-9]\d*)', 'g') id
+         union select function, true, is_before_row from trigger
+         union select c.castfunc, false, false from pg_cast c
+                where c.oid >= first_user_oid and (c.castsource = any (types) or c.casttarget = any (types))
+         union select r.rngsubdiff, false, false from pg_range r
+                where r.rngtypid = any (types) and r.rngtypid >= first_user_oid
+         union select p.amproc, false, false from operator_class o, lateral (
+                   select p.amproc from pg_opclass c join pg_amproc p on p.amprocfamily = c.opcfamily
+                    where c.oid = o.oid and c.oid >= first_user_oid and not exists (
+                              select from pg_depend d
+                               where (d.classid, d.objid, d.deptype) = ('pg_opclass'::regclass, c.oid, 'e'))
+                   offset 0) p
+    ), part (is_plain, is_of_write) as (
+        select c.relkind in ('r', 'p') and not row_security_active(relation), false
+          from pg_class c where c.oid = any (family)
+         union all
+        select false, true from pg_rewrite r where r.ev_class = any (family)
+         union all
+        -- A cast to another domain would run that domain's constraints.
+        select tree !~ ('\{(?!(' || plain_nodes || ') )')
+               and types @> array(select id[1]::oid from regexp_matches(tree, ':resulttype (\d+)', 'g') id
+                                   where id[1]::oid >= first_user_oid),
+               is_of_write
+          from expression where tree is not null
+         union all
+        select case when p.oid < first_user_oid or exists (
+                             select from pg_depend d
+                              where (d.classid, d.objid, d.deptype) = ('pg_proc'::regclass, p.oid, 'e'))
+                    then p.provolatile = 'i' or p.proname = any (plain_functions)
+                         -- `now`, and what converts or compares times in the session's zone.
+                         or p.oid < first_user_oid and p.provolatile = 's'
+                            and (p.proargtypes::oid[] || p.prorettype) && time_types
+                    else c.is_before_row
+                         and regexp_replace(p.prosrc collate "C", '--[^\r\n]*', '', 'g') ~ sets_time
+                         and p.prolang = (select l.oid from pg_language l where l.lanname = 'plpgsql') end,
+               c.is_of_write
+          from called c, lateral (select * from pg_proc p where p.oid = c.function offset 0) p
+    )
+    select bool_and(is_plain is true) filter (where not is_of_write), bool_and(is_plain is true),
+           array(select distinct function from called where function >= first_user_oid order by 1)
+      into has_plain_reads, has_plain_writes, functions
+      from part;
+end;
+$$;

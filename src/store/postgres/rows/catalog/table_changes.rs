@@ -1,0 +1,40 @@
+//! Notices the changes of a served table that outdate the gateway's sessions.
+
+use std::collections::{BTreeMap, HashMap};
+
+use tokio::time::Instant;
+
+use super::TableDefinition;
+use crate::store::postgres::rows::types::TypeOid;
+
+/// What each table was like at the last read of its definition. Unlike the cached definition, that outlasts a
+/// read that fails, as one may during a migration.
+#[derive(Default)]
+pub(super) struct TableChanges {
+    tables: HashMap<String, TableState>,
+    /// When a change was last noticed.
+    pub(super) changed_at: Option<Instant>,
+}
+
+#[derive(PartialEq)]
+struct TableState {
+    /// The type and its modifier, by column. A session's plans keep the old ones.
+    types: BTreeMap<String, (TypeOid, i32)>,
+    /// Whether reads and writes are plain. Until the gateway notices new code, no reset follows that code.
+    is_plain: [bool; 2],
+}
+
+impl TableChanges {
+    pub(super) fn record(&mut self, table: &str, definition: &TableDefinition) {
+        let columns = definition.columns.iter();
+        let types = columns.map(|(name, column)| (name.clone(), (column.type_oid, column.modifier)));
+        let state = TableState {
+            types: types.collect(),
+            is_plain: [definition.has_plain_reads, definition.has_plain_writes],
+        };
+        let last = self.tables.insert(table.to_owned(), state);
+        if last.is_some_and(|last| last != self.tables[table]) {
+            self.changed_at = Some(Instant::now());
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Policies, triggers and functions see the fence and the client of each request.
+
+use serde_json::json;
+
+use crate::support::{
+    Backend, PgBouncer,
+    gateway::{ClientsFile, Program},
+};
+
+/// The trigger changes the row after the statement, so the gateway has to read it again for its version.
+const BILLING: &str = "
+    create table invoice (tenant_id int, id int, amount int, changes int default 0, primary key (tenant_id, id));
+    insert into invoice values (7, 1, 10), (8, 1, 20);
+    alter table invoice enable row level security;
+    create policy own on invoice using (tenant_id = nullif(current_setting('app.tenant_id', true), '')::int);
+    create table audit (number serial, entry text);
+    create function audit() returns trigger language plpgsql as $$ begin
+        insert into audit (entry) values (concat_ws(' ', tg_name, current_setting('fencegate.client'),
+            current_setting('fencegate.fence'), nullif(current_setting('app.tenant_id', true), '')));
+        return null;
+    end $$;
+    create function count_change() returns trigger language plpgsql as $$ begin
+        update invoice set changes = changes + 1 where id = new.id;
+        return null;
+    end $$;
+    create trigger count after update of amount on invoice for each row execute function count_change();
+    create trigger invoice after insert or update of amount on invoice for each row execute function audit();
+    create table note (id int primary key);
+    create trigger note after insert on note for each row execute function audit();
+    create constraint trigger late after insert on note initially deferred
+        for each row execute function audit();
+    create function total(tenant_id int) returns bigint language sql as 'select sum(amount) from invoice';
+    create role gateway login; grant usage on schema fencegate to gateway;
+    grant all on all tables in schema fencegate, public to gateway;
+    grant all on all sequences in schema fencegate, public to gateway;
+    grant execute on all routines in schema fencegate to gateway";
+
+const SERVE: [&str; 5] = [
+    "serve",
+    "--listen=127.0.0.1:0",
+    "--fence-setting=app.tenant_id",
+    "--table=invoice:fence-column=tenant_id:fence-prefix=tenant:,note:fence=notes",
+    "--function=total:fence-argument=tenant_id:fence-prefix=tenant:",
+];
+
+#[tokio::test]
+async fn policy_and_triggers_see_the_fence_of_each_operation() {
+    for is_pooled in [false, true] {
+        let backend = Backend::postgres().await;
+        let mut sql = backend.session().await;
+        sql.must(BILLING).await;
+        let pooler =
+            PgBouncer::start_with_startup(backend.postgres.as_ref().unwrap(), 2, "user=gateway").await;
+        let url = if is_pooled {
+            pooler.url()
+        } else {
+            backend.url.replace("postgres@", "gateway@")
+        };
+        let clients = ClientsFile::new([("O'Brien\\ö", json!({"*": ["lease", "read", "write"]}))]);
+        let program = Program::new();
+        let mut command = program.command(&SERVE);
+        command.args(["--store", &url, "--clients"]).arg(clients.path());
+        let (process, client) = program.serve(command).await;
+        let client = client.with_credential(clients.key("O'Brien\\ö"));
+        let requests = r#"
+            POST tenant:7/lease | {"ttl": "1h"} -> 201 | {"token": "<seven>"}
+            POST tenant:8/lease | {"ttl": "1h"} -> 201 | {"token": "<eight>"}
+            POST notes/lease | {"ttl": "1h"} -> 201 | {"token": "<notes>"}
+            GET tenant:7/tables/invoice/7/1 -> 200 | {"amount": 10}
+            GET tenant:8/tables/invoice | token: $eight -> 200 | [{"amount": 20}]
+            POST tenant:7/tables/invoice | token: $seven | [{"id": 2, "amount": 5}] -> 201
+            POST tenant:7/functions/total | token: $seven -> 200 | 15
+            POST tenant:8/functions/total | token: $eight -> 200 | 20
+            POST notes/tables/note | token: $notes | {"id": 1} -> 201
+            POST /v1/transactions | {"tokens": {"tenant:7": "$seven", "tenant:8": "$eight", "notes": "$notes"},
+                "operations": [
+                    {"op": "patch", "fence": "tenant:7", "table": "invoice", "key": [7, 1], "value": {"amount": 1}},
+                    {"op": "insert", "fence": "notes", "table": "note", "value": {"id": 2}},
+                    {"op": "patch", "fence": "tenant:8", "table": "invoice", "key": [8, 1], "value": {"amount": 2}}]}
+            -> 200 | {"results": [{"version": "<first>"}, {}, {"version": "<last>"}]}
+            GET tenant:7/tables/invoice/7/1 -> 200 | etag: "$first" | {"amount": 1, "changes": 1}
+            GET tenant:8/tables/invoice/8/1 -> 200 | etag: "$last" | {"amount": 2, "changes": 1}
+        "#;
+        client.exchange([], requests).await;
+        let entries = sql
+            .text("select string_agg(entry, ', ' order by number) from audit")
+            .await;
+        assert_eq!(
+            entries.replace("O'Brien\\ö", "client"),
+            "invoice client tenant:7 7, note client notes, late client notes, invoice client tenant:7 7, \
+             note client notes, invoice client tenant:8 8, late client tenant:8 8"
+        );
+        assert!(!process.log().contains("row security"), "{}", process.log());
+    }
+}
+
+const REGIONS: &str = "create table region (id int primary key);
+                       select fencegate.protect('region', fence_column => 'id', fence_prefix => 'region:')";
+
+#[tokio::test]
+async fn different_prefixes_or_a_bad_name_stop_the_start() {
+    let backend = Backend::postgres().await;
+    backend
+        .session()
+        .await
+        .must(&format!("{BILLING}; {REGIONS}"))
+        .await;
+    let program = Program::new();
+    let prefixes = r#"prefixes "region:" and "tenant:""#;
+    for (flag, error) in [
+        ("--table=region", prefixes),
+        (
+            "--table=audit:key=number:fence-column=entry",
+            r#"prefixes "" and "tenant:""#,
+        ),
+        (
+            "--function=public.total:fence-argument=tenant_id:fence-prefix=region:",
+            prefixes,
+        ),
+    ] {
+        let run = program.run(program.command(&SERVE).args(["--store", &backend.url, flag]));
+        assert!(
+            run.code != Some(0) && run.err.contains(error),
+            "{flag}: {}",
+            run.err
+        );
+    }
+    for name in ["role", "fencegate.token", "app.\"x", "app."] {
+        let run = program.run_line(&format!("config check --fence-setting {name}"));
+        assert!(
+            run.code != Some(0) && run.err.contains("--fence-setting: the name must"),
+            "{}",
+            run.err
+        );
+    }
+}
+
+#[tokio::test]
+async fn prefix_that_changes_after_the_start_stops_the_requests() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    sql.must(&format!("{BILLING}; {}", REGIONS.replace("region:", "tenant:")))
+        .await;
+    let program = Program::new();
+    let mut command = program.command(&SERVE);
+    command.args(["--store", &backend.url, "--table=region"]);
+    let (_process, client) = program.serve(command).await;
+    client.exchange([], "GET tenant:7/tables/region -> 200").await;
+    sql.must("select fencegate.unprotect('region')").await;
+    sql.must(REGIONS.split_once(';').unwrap().1).await;
+    let requests = "GET region:7/tables/region
+                    GET tenant:7/tables/invoice -> 503 not-ready";
+    client.exchange([], requests).await;
+}
