@@ -315,3 +315,49 @@ async fn busy_gateway_writes_rows_that_take_long_to_encode() {
         .await;
     assert_eq!(written, "40000");
 }
+
+#[tokio::test]
+async fn upsert_needs_one_statement_for_each_key_that_is_repeated_in_another_spelling() {
+    for (columns, target, first, again) in [
+        ("code citext unique", "code", "\"a#\"", "\"A#\""),
+        ("code numeric(9, 1) unique", "code", "#.11", "#.12"),
+        (
+            "code text, folded text generated always as (lower(code)) stored unique",
+            "folded",
+            "\"a#\"",
+            "\"A#\"",
+        ),
+    ] {
+        let create = format!(
+            "create extension citext; create sequence statements;
+             create table product (id serial primary key, n int, {columns});
+             create function count_statement() returns trigger language plpgsql
+                 as 'begin perform nextval(''statements''); return null; end';
+             create trigger count before insert on product execute function count_statement()"
+        );
+        let mut served = ServedTables::start(&[&create], &["product:fence=billing"]).await;
+        let row = |code: &str, key: u32, n| {
+            format!(r#"{{"code": {}, "n": {n}}}"#, code.replace('#', &key.to_string()))
+        };
+        let mut rows = Vec::new();
+        for key in 1..=500 {
+            rows.push(row(first, key, 0));
+            if key % 100 == 0 {
+                rows.push(row(again, key, 1));
+            }
+        }
+        let request = format!(
+            r#"POST billing/tables/product?on_conflict={target} | token: $t | prefer: resolution=merge-duplicates
+               | [{}] -> 201 | {{"inserted": 500, "updated": 5}}"#,
+            rows.join(",")
+        );
+        served.as_holder(&request).await;
+        assert_eq!(served.sql.text("select sum(n) from product").await, "5");
+        // The first statement fails.
+        assert_eq!(
+            served.sql.text("select last_value from statements").await,
+            "7",
+            "{columns}"
+        );
+    }
+}

@@ -6,6 +6,7 @@
 
 mod conflict_target;
 mod locate;
+mod repeated_keys;
 mod skipped_rows;
 mod source;
 mod statement;
@@ -129,6 +130,8 @@ impl<'a> RowWriter<'a> {
         let mut keys = Vec::<String>::new();
         let target_clause = bulk.target.clause(self.session).await?;
         let mut max_length = usize::MAX;
+        // The rows that repeat a key, once Postgres has been asked for them.
+        let mut starts = None;
         loop {
             let length = source.count;
             match self.write_statement(bulk, source, &target_clause).await {
@@ -147,17 +150,22 @@ impl<'a> RowWriter<'a> {
                     let next = format!("release {BEGIN_STATEMENT}; {RESET_CONFLICTS}; {BEGIN_STATEMENT}");
                     self.session.control(&next).await?;
                 }
-                // Two rows have the same key, so retry with half as many rows. The gateway cannot detect all
-                // duplicates, because keys may be rounded, generated or spelled differently.
+                // Two rows have the same key, although the gateway has seen different texts.
                 Err(error)
                     if bulk.operation.resolution.is_some() && length > 1 && is_repeated_key(&error) =>
                 {
-                    max_length = length / 2;
                     self.roll_back_to(BEGIN_STATEMENT).await?;
+                    if starts.is_none() {
+                        starts = Some(self.find_repeated_keys(bulk, indexes).await?);
+                    } else {
+                        // A trigger or a default has made the keys equal. Only a trial finds those.
+                        max_length = length / 2;
+                    }
                 }
                 Err(error) => return Err(error.into()),
             }
-            let next = &indexes[..indexes.len().min(max_length)];
+            let next = before_next_start(indexes, starts.as_deref().unwrap_or_default());
+            let next = &next[..next.len().min(max_length)];
             source = bulk.next_source(next).await.map_err(BulkError::Value)?;
         }
         let rows = if bulk.needs_keys {
@@ -307,6 +315,14 @@ impl<'a> Bulk<'a> {
         }
         indexes.len()
     }
+}
+
+/// Returns the first of these rows, up to the next one that must begin a statement. Both lists are sorted.
+fn before_next_start<'i>(indexes: &'i [usize], starts: &[usize]) -> &'i [usize] {
+    let next_start = starts.get(starts.partition_point(|start| *start <= indexes[0]));
+    &indexes[..next_start.map_or(indexes.len(), |start| {
+        indexes.partition_point(|index| index < start)
+    })]
 }
 
 fn is_repeated_key(error: &sqlx::Error) -> bool {
