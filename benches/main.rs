@@ -235,6 +235,12 @@ const COMPARISONS: &[Comparison] = &[
         &[Load::SqlPatch(Patch::Partitioned)],
     ),
     row(
+        "rows over HTTP: `put`, 64 connections",
+        Load::HttpRows(Call::Put, 64),
+        "the same SQL, 16 or 64 clients",
+        &[Load::SqlRows(Call::Put, 16), Load::SqlRows(Call::Put, 64)],
+    ),
+    row(
         "rows over HTTP: `insert`, 64 connections",
         Load::HttpRows(Call::Insert, 64),
         "the same SQL, 16 or 64 clients",

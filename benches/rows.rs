@@ -46,6 +46,8 @@ pub enum Call {
     Patch,
     /// With 1 ms more for each round trip to Postgres.
     DistantPatch,
+    /// Replaces a row.
+    Put,
     Insert,
     InsertMany,
     Get,
@@ -58,7 +60,7 @@ impl Call {
         let key = format!("t{tenant}/{reference}");
         let rest = match self {
             Self::BarePatch => format!("plain_payment/{key}"),
-            Self::Patch | Self::DistantPatch | Self::Get => format!("payment/{key}"),
+            Self::Patch | Self::DistantPatch | Self::Put | Self::Get => format!("payment/{key}"),
             Self::Insert | Self::InsertMany => "payment".into(),
             Self::List => format!("payment?after={key}"),
             Self::FilteredList => format!("payment?amount=gt.0&after={key}"),
@@ -80,7 +82,7 @@ impl Call {
             )
         };
         match self {
-            Self::BarePatch | Self::Patch | Self::DistantPatch => {
+            Self::BarePatch | Self::Patch | Self::DistantPatch | Self::Put => {
                 format!("update plain_payment set amount = 17 where {is_row}")
             }
             Self::Insert => "insert into plain_payment values ('t' || :t, :unique || '-0', 17)".into(),
@@ -169,6 +171,7 @@ impl Payments {
         match call {
             Call::BarePatch => send(&["PATCH", r#"{"amount":17}"#]),
             Call::Patch | Call::DistantPatch => send(&["PATCH", r#"{"amount":17}"#, UNIQUE]),
+            Call::Put => send(&["PUT", r#"{"amount":17}"#, UNIQUE]),
             Call::Insert => send(&["POST", &new_rows(UNIQUE, 1), UNIQUE]),
             Call::InsertMany => send(&["POST", &format!("[{}]", new_rows(UNIQUE, 1000)), UNIQUE]),
             Call::Get | Call::List | Call::FilteredList => send(&["GET", ""]),

@@ -6,14 +6,14 @@
 -- statement's first row, and treats their results as constants for its other rows.
 --
 --   one fence        fencegate.admitted_at
---   a fence column   fencegate.admitted_value, for the rows that have this value before and after the write
+--   a fence column   fencegate.admitted_values, for the rows that have one of them before and after the write
 --   optional mode    fencegate.nothing_to_check_at, and only if that is null, fencegate.tokens_admitted_at
 --   report mode      none, because it takes no locks
 --
 -- No shortcut can admit a stale write:
--- 1. It spares a token the trigger only if fencegate.admits has accepted that token. It refuses nothing by
---    itself: in every other case, the trigger fires and decides.
--- 2. fencegate.admits holds the token's lock until the transaction ends, or rolls back to an earlier
+-- 1. It spares a token the trigger only if fencegate.admits or fencegate.admitted_fences has accepted that
+--    token. It refuses nothing by itself: in every other case, the trigger fires and decides.
+-- 2. Both hold the token's lock until the transaction ends, or rolls back to an earlier
 --    savepoint. Either also ends the statement, and a rollback undoes its rows.
 -- 3. Postgres keeps the constants with one execution of a statement, and never with its plan. So a prepared
 --    statement, or a loop in a procedure, calls the functions again each time.
@@ -44,7 +44,7 @@ begin
         shortcut := format('fencegate.admitted_at(%L) is distinct from statement_timestamp()', fence);
     elsif mode = 'enforce' then
         shortcut := format('(%s) is not true', concat_ws(' and ',
-            format('%s = fencegate.admitted_value(%L, %L, %L, %L)',
+            format('%s = any (fencegate.admitted_values(%L, %L, %L, %L))',
                    row_values[1], relation, trigger, fence_column, coalesce(fence, '')),
             row_values[1] || ' = ' || row_values[2],
             'fencegate.evaluated_at() = statement_timestamp()'));

@@ -24,8 +24,6 @@ create or replace function fencegate.write_records(
 as $$
 #variable_conflict use_column
 declare
-    run text := fencegate.server_run();
-    free boolean[];
     verdicts text[];
     found_versions bigint[];
     writable boolean[];
@@ -38,26 +36,17 @@ begin
         raise exception 'fencegate.write_records needs a read committed transaction'
             using errcode = 'invalid_transaction_state', hint = 'begin isolation level read committed';
     end if;
-    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
-        setting := set_config('synchronous_commit', 'on', true);
-    end if;
     if current_setting('client_min_messages') = 'error' then
         -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
         setting := set_config('client_min_messages', 'warning', true);
     end if;
 
-    -- As in fencegate.admits: the locks, then in a later statement the rows. A batch never waits for a token that is being replaced.
-    free := array(
-        select pg_try_advisory_xact_lock_shared(fencegate.token_lock(t.holder))
-          from unnest(holders) with ordinality t(holder, n) order by t.n);
+    -- A token that is still current, but was not admitted, is being replaced.
     verdicts := array(
-        select case when not free[t.n] then 'busy'
-                    when c.holder is distinct from t.holder then 'stale'
-                    when c.server_run is distinct from run then 'not-renewed'
-                    else 'admit' end
-          from unnest(fences, holders) with ordinality t(fence, holder, n)
-          left join lateral (select c.holder, c.server_run from fencegate.current_token c
-                              where c.name = t.fence offset 0) c on true
+        select case when t.admitted = t.fence collate "C" then 'admit'
+                    else coalesce((fencegate.refusal(t.fence, t.holder)).reason, 'busy') end
+          from unnest(fences, holders, fencegate.admitted_fences(holders))
+               with ordinality t(fence, holder, admitted, n)
          order by t.n);
     if exists (select from unnest(verdicts) v where v <> 'admit') then
         return query

@@ -17,7 +17,8 @@ declare
     facts text[];
 begin
     -- What also depends on roles, schemas and settings.
-    facts := array[current_user, current_setting('lc_monetary'), current_schemas(true)::text,
+    facts := array[current_user, current_setting('lc_monetary'), current_schemas(false)::text,
+                   current_setting('default_transaction_isolation'),
                    user_types::regtype[]::text, functions::regproc[]::text, relations[1]::regclass::text,
                    has_any_column_privilege(relations[1], 'select')::text,
                    row_security_active(relations[1])::text]

@@ -3,6 +3,8 @@ grant execute on function
     fencegate.claim_idempotency_key(bytea),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
+    fencegate.enter_batch(text[], text[], text[]),
+    fencegate.has_definition(oid[], oid[], oid[], bigint),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.reached_source(text, oid),
@@ -14,5 +16,6 @@ grant execute on function
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),
-    fencegate.value_in_utc(text, anyelement)
+    fencegate.value_in_utc(text, anyelement),
+    fencegate.was_planned_with(oid[], oid[], oid[], bigint)
 to public;

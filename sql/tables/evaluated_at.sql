@@ -1,4 +1,4 @@
--- Returns the start of the statement in which Postgres has evaluated fencegate.admitted_value: see
+-- Returns the start of the statement in which Postgres has evaluated fencegate.admitted_values: see
 -- fencegate.row_condition. Its names are qualified for the same reason as in fencegate.is_first_row.
 create or replace function fencegate.evaluated_at() returns timestamptz
     language plpgsql immutable

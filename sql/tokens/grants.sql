@@ -5,6 +5,7 @@ grant execute on function
     fencegate.leave_session(text, text),
     fencegate.is_guarded(text),
     fencegate.try_enter(text, text),
+    fencegate.admitted_fences(bytea[]),
     fencegate.refusal(text, bytea),
     fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-/// A batch of group commit that has ended.
+/// A batch of records or of rows that has ended.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchStats {
     /// Number of writes.

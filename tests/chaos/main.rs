@@ -6,13 +6,14 @@
 //! restarted and partitioned. The checker compares what clients saw and what Postgres committed with what
 //! fencegate guarantees. Two controls show that this finds errors: clients without fencing have to lose
 //! updates, and each defect in `defects.rs` has to be found. `answers.rs` checks every answer of the gateway
-//! against the tables, and `restarts.rs` checks that no lease is lost while the gateways restart. `sqlite/`
-//! sends signals to commands and a gateway that share an SQLite file.
+//! against the tables, `batches.rs` takes fences over from batches of rows, and `restarts.rs` checks that no
+//! lease is lost while the gateways restart. `sqlite/` sends signals to commands and a gateway that share an SQLite file.
 //!
 //! `make chaos` runs it. [`Options`] are environment variables, for example `make chaos MINUTES=30 FAULT=pause-clients`.
 //! A seed repeats the faults and the choices of clients, and not the scheduling of the machine.
 
 mod answers;
+mod batches;
 mod checker;
 mod client;
 mod defects;

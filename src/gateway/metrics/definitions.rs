@@ -80,7 +80,7 @@ metrics! {
     BATCH_WRITES, Histogram(BATCH_LENGTHS), "batch_writes", [],
         "Writes in a batch (Postgres).";
     BATCH_SECONDS, Histogram(SECONDS_BUCKETS), "batch_commit_seconds", [],
-        "Duration of a batch of records, including its commit (Postgres).";
+        "Duration of a batch of records or rows, including its commit (Postgres).";
     BATCH_QUEUE, Gauge, "batch_queue_writes", [],
         "Writes that are waiting for a batch (Postgres).";
     STORE_CONNECTIONS, Gauge, "store_connections", ["state"],

@@ -141,6 +141,10 @@ impl<'a> PendingTransaction<'a> {
         }
     }
 
+    pub(super) fn key(&self) -> Option<&RequestKey<'a>> {
+        self.key.as_ref()
+    }
+
     async fn execute(
         &self,
         session: &mut RequestSession,

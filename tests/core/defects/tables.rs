@@ -16,14 +16,14 @@ defects! {
     "shortcut trusts the setting" admitted_at:
         "fencegate.admits(fence, fencegate.newest_hash())" => "fencegate.newest_hash() is not null",
         "tables::shortcuts::procedure_that_commits_is_refused_after_a_takeover" fails "left: Ok(0)";
-    "shortcut of a column takes no lock" admitted_value: "and fencegate.admits(fence, hash)" => "",
+    "shortcut of a column takes no lock" admitted_values: "and fencegate.admits(fence, hash)" => "",
         "tables::shortcuts::takeover_ends_an_open_write" fails "the stale transaction has committed";
     "shortcut ignores the old fence of a row" row_condition: "row_values[1] || ' = ' || row_values[2]," => "",
         "tables::rows_of_statements::single_row_of_another_fence_is_found" fails "set fence = 'f' left: Ok(())";
-    "shortcut ignores the prefix" admitted_value: "and fence ^@ prefix" => "",
+    "shortcut ignores the prefix" admitted_values: "and fence ^@ prefix" => "",
         "tables::shortcuts::token_writes_no_row_whose_value_only_ends_the_name_of_its_fence"
         fails "shop:7 left: Ok(0)";
-    "shortcut knows its column by number" admitted_value: "fencegate.condition_column(relation, trigger)"
+    "shortcut knows its column by number" admitted_values: "fencegate.condition_column(relation, trigger)"
         => "(pg_identify_object_as_address('pg_class'::regclass, relation, 2)).object_names[3]",
         "tables::shortcuts::restore_that_renumbers_the_columns_lets_no_row_in" fails "ZF003 .. left: Ok(0)";
     "shortcut of one fence outlives its statement" row_condition:

@@ -6,7 +6,7 @@ use fencegate::internal::database::schema::SCRIPT;
 use super::protected_tables::{OPTIONAL, twins, with};
 use crate::support::{
     Backend, Session,
-    baseline::V0_1_14,
+    baseline::{V0_1_14, V0_2_0},
     postgres::{command, run},
 };
 
@@ -264,4 +264,30 @@ async fn triggers_without_the_shortcut_work_until_they_are_renewed() {
         session.must("call fencegate.renew_protections()").await;
     }
     assert_eq!(session.run("select fencegate.slow_protections()").await, Ok(0));
+}
+
+#[tokio::test]
+async fn shortcut_of_a_batch_admits_only_current_tokens_also_with_the_triggers_of_0_2_0() {
+    let (_server, mut session) = V0_2_0.restore().await;
+    let table = "create table t (fence text); select fencegate.protect('t', fence_column => 'fence')";
+    session.must(table).await;
+    session.must(SCRIPT).await;
+    let fences = Vec::from_iter((1..=20).map(|number| format!("f{number}")));
+    let insert = "insert into t select 'f' || generate_series(1, 20)";
+    for is_renewed in [false, true] {
+        let mut tokens = Vec::new();
+        for fence in &fences {
+            tokens.push(session.take(fence).await.expose());
+        }
+        let settings = format!(
+            "set fencegate.batch = on; set fencegate.token = '{}'",
+            tokens.join(" ")
+        );
+        session.must(&settings).await;
+        let calls = calls(&mut session, insert).await;
+        assert_eq!(calls < 20, is_renewed, "{calls}");
+        session.take("f7").await;
+        assert_eq!(session.run(insert).await, Err("ZF001".into()));
+        session.must("call fencegate.renew_protections()").await;
+    }
 }

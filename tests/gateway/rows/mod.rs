@@ -2,6 +2,7 @@
 
 mod all_types;
 mod altered_tables;
+mod batches;
 mod bulk_writes;
 mod catalog_cost;
 mod concurrency;

@@ -47,6 +47,11 @@ impl<'a> RequestKey<'a> {
         }
     }
 
+    /// Returns the hash that identifies the key, in hexadecimal digits.
+    pub(crate) fn scope_in_hex(&self) -> String {
+        hex::encode(self.key.scope())
+    }
+
     /// Returns a condition that claims the key, or rejects the request.
     pub(crate) fn claim(&self, parameters: &mut Parameters) -> String {
         let scope = parameters.bytes(self.key.scope());

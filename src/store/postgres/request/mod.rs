@@ -1,7 +1,7 @@
 //! How a request runs: its session, its share of the connections, its statements, and its timeout.
 
 pub(super) mod caller;
-mod connection_share;
+pub(super) mod connection_share;
 pub(super) mod idempotency;
 pub(super) mod outdated_plans;
 mod prepared_lists;

@@ -19,8 +19,17 @@ const USUAL_CONDITION_LENGTH: usize = 256;
 #[derive(Default)]
 pub(crate) struct Parameters {
     values: Vec<Parameter>,
-    /// Whether values are written into the SQL as literals, instead of being sent as parameters.
-    has_literals: bool,
+    style: ParameterStyle,
+}
+
+/// How the SQL refers to a value.
+#[derive(Default, Clone, Copy, PartialEq)]
+enum ParameterStyle {
+    #[default]
+    Placeholder,
+    Literal,
+    /// As the element `r.n` of an array, which has the value of each write of a batch.
+    Element,
 }
 
 enum Parameter {
@@ -40,16 +49,30 @@ impl Parameters {
     pub(crate) fn literals() -> Self {
         Self {
             values: Vec::new(),
-            has_literals: true,
+            style: ParameterStyle::Literal,
         }
+    }
+
+    /// Returns the parameters of one write of a batch.
+    pub(crate) fn elements() -> Self {
+        Self {
+            values: Vec::new(),
+            style: ParameterStyle::Element,
+        }
+    }
+
+    /// Adds a `text` of one write, and returns the placeholder of its batch's whole array.
+    pub(crate) fn array_of(&mut self, text: Option<String>) -> String {
+        self.add(Parameter::Text(text))
     }
 
     /// Adds a `text`, and returns its placeholder.
     pub(crate) fn text(&mut self, text: impl Into<Option<String>>) -> String {
-        if self.has_literals {
-            return literal(text.into().as_deref());
+        match self.style {
+            ParameterStyle::Placeholder => self.add(Parameter::Text(text.into())),
+            ParameterStyle::Literal => literal(text.into().as_deref()),
+            ParameterStyle::Element => self.array_of(text.into()) + "[r.n]",
         }
-        self.add(Parameter::Text(text.into()))
     }
 
     /// Adds a `bytea`, and returns its expression.
@@ -78,6 +101,15 @@ impl Parameters {
 }
 
 impl Statement {
+    /// Returns the SQL, and the values of [`Parameters::elements`].
+    pub(crate) fn into_texts(self) -> (String, Vec<Option<String>>) {
+        let texts = self.parameters.into_iter().map(|parameter| match parameter {
+            Parameter::Text(text) => text,
+            Parameter::List(_) => unreachable!("the write of one row has no list"),
+        });
+        (self.sql, texts.collect())
+    }
+
     /// Like [`Statement::query`], and frees the parameters, of which the query has a copy.
     pub(crate) fn into_query(self) -> database::PgQuery<'static> {
         bind(sqlx::query(AssertSqlSafe(self.sql)), &self.parameters)

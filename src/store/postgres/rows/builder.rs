@@ -241,6 +241,14 @@ impl<'a> StatementBuilder<'a> {
         }
     }
 
+    /// Returns a builder for the statement of a batch, in which `r.n` is the number of a write.
+    pub(super) fn with_elements(scope: Scope<'a>) -> Self {
+        Self {
+            parameters: Parameters::elements(),
+            ..Self::new(scope)
+        }
+    }
+
     pub(super) fn finish(self, sql: impl fmt::Display) -> Statement {
         self.parameters.finish(sql)
     }

@@ -3,6 +3,7 @@
 //! A write enters its fence like any other client, and runs with the role's own settings, except for the few
 //! that `RequestSession` sets. So defaults, triggers, grants and row security apply as they do to any writer.
 
+mod batch;
 mod builder;
 mod bulk;
 mod call;
@@ -17,6 +18,7 @@ mod list;
 mod read;
 mod read_token;
 mod returned_row;
+mod row_request;
 mod single;
 mod sort_order;
 mod types;
@@ -24,13 +26,14 @@ mod whole_number;
 
 use std::collections::BTreeMap;
 
-use self::{bulk::Bulk, catalog::TableDefinition, failure::classify};
 pub(super) use self::{
+    batch::RowBatches,
     bulk::{BEGIN_BULK, PreparedBulk},
     catalog::{Catalog, Definitions},
     list::ListRequest,
     read::ReadRequest,
 };
+use self::{bulk::Bulk, catalog::TableDefinition, failure::classify};
 use super::request::{
     caller::Caller,
     idempotency::RequestKey,

@@ -3,13 +3,10 @@
 
 use sqlx::{Row, postgres::PgRow};
 
-use super::builder::Scope;
+use super::row_request::RowRequest;
 use crate::store::{
-    RowChange, RowKey, Version,
-    postgres::request::{
-        idempotency::{RequestKey, ResponseSql},
-        statement::Parameters,
-    },
+    RowChange, RowKey, Version, WriteResult,
+    postgres::request::{idempotency::ResponseSql, statement::Parameters},
 };
 
 /// The SQL subscript of the key's first value.
@@ -23,8 +20,8 @@ pub(super) struct ReturnedRow {
 
 impl ReturnedRow {
     /// The outer `None` stands for a malformed result.
-    pub(super) fn parse(rows: &[PgRow]) -> Option<Option<Self>> {
-        let texts: Option<Vec<Option<String>>> = rows.first()?.try_get(0).ok()?;
+    pub(super) fn parse(row: &PgRow) -> Option<Option<Self>> {
+        let texts: Option<Vec<Option<String>>> = row.try_get(0).ok()?;
         let Some(mut texts) = texts.map(Vec::into_iter) else {
             return Some(None);
         };
@@ -34,33 +31,42 @@ impl ReturnedRow {
         let key = (!key.is_empty()).then_some(RowKey(key));
         Some(Some(Self { version, json, key }))
     }
+
+    /// Returns the result of the change. `result_key` is that of its [`RowRequest`].
+    pub(super) fn into_result(
+        self,
+        change: &RowChange,
+        result_key: Option<RowKey>,
+        existed: bool,
+    ) -> WriteResult {
+        WriteResult {
+            version: (!matches!(change, RowChange::Delete(_))).then_some(self.version),
+            existed,
+            inserted_key: if change.key().is_some() {
+                result_key
+            } else {
+                self.key
+            },
+            body: self.json,
+        }
+    }
 }
 
-/// Returns the statement that stores `returned.texts` under an idempotency key. It must store the result that
-/// `RowWriter::write` makes of the same array.
-pub(super) fn store(
-    key: &RequestKey<'_>,
-    parameters: &mut Parameters,
-    scope: Scope<'_>,
-    change: &RowChange,
-    result_key: Option<&RowKey>,
-    is_insert: bool,
-) -> String {
-    let is_delete = matches!(change, RowChange::Delete(_));
+/// Returns the response that is stored under an idempotency key, given the column `texts`. It must be the
+/// result that [`ReturnedRow::into_result`] makes of the same array.
+pub(super) fn response(parameters: &mut Parameters, request: &RowRequest<'_>, existed: &str) -> ResponseSql {
+    let is_delete = matches!(request.change, RowChange::Delete(_));
     let version = if is_delete { "null" } else { "texts[1]" };
-    let row_key = match change.key() {
-        Some(_) => parameters.text(result_key.map(RowKey::to_string)),
-        None => key_as_path(scope.table.key.len()),
+    let row_key = match request.change.key() {
+        Some(_) => parameters.text(request.result_key.as_ref().map(RowKey::to_string)),
+        None => key_as_path(request.scope.table.key.len()),
     };
-    let answer = ResponseSql {
+    ResponseSql {
         versions: format!("array[{version}::bigint]"),
-        existed: format!("array[texts is not null and not {is_insert}]"),
+        existed: format!("array[{existed}]"),
         inserted_keys: format!("array[case when texts is not null then {row_key} end]"),
         body: "texts[2]".into(),
-    };
-    // A put that has found no row goes on to insert one.
-    let insert = key.insert(parameters, answer);
-    format!("{insert} from returned where texts is not null or {is_delete}")
+    }
 }
 
 /// Returns the expression of a text that parses as the returned [`RowKey`].

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use sqlx::Row;
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 
+use super::fingerprint::Fingerprint;
 use crate::database::{
     DatabaseError,
     postgres::{self as database, PrimaryPool},
@@ -20,15 +21,6 @@ const DEFINITION_TTL: Duration = Duration::from_secs(1);
 
 /// For how long after a request its definitions count as in use.
 const RECENT_USE: Duration = Duration::from_secs(60);
-
-/// The arguments of `fencegate.definition_hash` as the texts of arrays, and its result.
-#[derive(Clone, serde::Deserialize)]
-pub(super) struct Fingerprint {
-    relations: String,
-    types: String,
-    functions: String,
-    hash: i64,
-}
 
 /// What a definition is needed for, which decides what else is confirmed with it.
 #[derive(Clone, Copy, PartialEq)]

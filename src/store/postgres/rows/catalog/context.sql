@@ -13,7 +13,9 @@
 )
 select (select json_agg(json) from description) as descriptions,
        (select json_build_object('relations', relations::text, 'types', types::text, 'functions', functions::text,
-                                 'hash', fencegate.definition_hash(relations, types, functions))
+                                 'hash', fencegate.definition_hash(relations, types, functions),
+                                 'code_hash', case when functions <> '{}' or 16384 <= any (types)
+                                                   then fencegate.definition_hash('{}', types, functions) end)
           from fingerprint) as fingerprint,
        (select coalesce(json_object_agg(t.oid, json_build_object(
                    'name', format_type(t.oid, -1),

@@ -4,6 +4,7 @@ mod cache;
 mod check;
 mod definitions;
 mod fence_prefixes;
+mod fingerprint;
 mod fragments;
 mod function;
 mod table;
@@ -19,7 +20,8 @@ use tokio::time::Instant;
 
 pub(in crate::store::postgres) use self::definitions::Definitions;
 use self::{
-    cache::{Cache, Fingerprint, Lookup, Purpose},
+    cache::{Cache, Lookup, Purpose},
+    fingerprint::Fingerprint,
     table_changes::TableChanges,
     time_settings::TimeSettingsSource,
 };
@@ -187,7 +189,8 @@ impl Catalog {
             .describe(|| query(TABLE_QUERY, &table.sql_name, settings).bind(&others))
             .await;
         let read = described.and_then(|described| {
-            let definition = TableDefinition::new(table, described.found, described.types)?;
+            let definition =
+                TableDefinition::new(table, described.found, described.types, &described.fingerprint)?;
             self.table_changes.lock().record(&table.name, &definition);
             Ok((definition, described.fingerprint))
         });

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 use super::{
+    fingerprint::{DefinitionChecks, Fingerprint},
     fragments::{ColumnFragments, TableFragments},
     internal_object,
 };
@@ -42,6 +43,7 @@ pub(super) struct RelationDescription {
     has_side_effects: bool,
     has_plain_reads: bool,
     has_plain_writes: bool,
+    allows_batches: bool,
     blocking_rules: Vec<String>,
     has_children: bool,
     relations: usize,
@@ -69,6 +71,8 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     /// Whether a read, and a write, runs no code of the user's: see `sql/rows/table_code.sql`.
     pub has_plain_reads: bool,
     pub has_plain_writes: bool,
+    /// What a batch of writes has to check. `None` if writes must not share a statement.
+    pub batch_checks: Option<DefinitionChecks>,
     /// The names of the rules that Postgres rejects in the gateway's statements, which write in a `with`.
     pub blocking_rules: Vec<String>,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
@@ -126,6 +130,8 @@ pub(in crate::store::postgres::rows) struct Column {
     pub is_needed: bool,
     /// Whether a trigger `update of` this column exists, which fires whenever a statement assigns to it.
     pub has_update_trigger: bool,
+    /// Whether a foreign key refers to it.
+    pub is_referenced: bool,
     #[serde(skip)]
     pub sql: ColumnFragments,
     has_default: bool,
@@ -138,6 +144,7 @@ impl TableDefinition {
         table: &Table,
         mut found: Vec<RelationDescription>,
         types: Types,
+        fingerprint: &Fingerprint,
     ) -> Result<Self, RowError> {
         let unusable = |reason: &str| Err(table.unusable(reason));
         let Some(mut relation) = found.pop() else {
@@ -191,7 +198,9 @@ impl TableDefinition {
                 ColumnFragments::new(&relation.identifier, &column.identifier, column.type_oid, &types);
         }
         let key_identifiers = key.iter().map(|name| relation.columns[name].identifier.as_str());
+        let allows_batches = relation.allows_batches && relation.has_plain_writes && !relation.has_citus;
         Ok(Self {
+            batch_checks: allows_batches.then(|| fingerprint.checks()),
             sql: TableFragments::new(&relation.identifier, relation.partition_root, key_identifiers),
             identifier: relation.identifier,
             schema: relation.schema,
