@@ -69,7 +69,7 @@ x-worker-environment: &worker-environment
 
 services:
   worker-1: &worker
-    image: python:3.13-slim
+    image: python:3.15-slim
     restart: unless-stopped
     profiles: [etcd, zookeeper, redis, postgres]
     command: [python, /example/worker.py]
