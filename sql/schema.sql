@@ -7,13 +7,14 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 110;
+    revision constant int := 111;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
     messages text := pg_catalog.current_setting('client_min_messages');
+    strings text := pg_catalog.current_setting('standard_conforming_strings');
     -- The newest migration that a dump without data has made.
     dumped bigint;
     step record;
@@ -89,6 +90,7 @@ $file$;
     end if;
     set local search_path = pg_catalog, pg_temp;
     set local client_min_messages = warning;
+    set local standard_conforming_strings = on;
 
 
 -- sql/install/reject_mixed_schemas.sql
@@ -173,7 +175,9 @@ as $$
         ('admit_tokens', ''),
         ('admits', 'fence,hash'),
         ('admitted_at', 'fence'),
+        ('admitted_fences', 'hashes'),
         ('admitted_value', 'relation,trigger,fence_column,prefix'),
+        ('admitted_values', 'relation,trigger,fence_column,prefix'),
         ('ancestors', 'relation'),
         ('awaited_fences', ''),
         ('backend_start', 'pid'),
@@ -202,6 +206,8 @@ as $$
         ('create_triggers', 'target,fence,fence_column,mode,operations'),
         ('current_token', null),
         ('current_token_reserved', null),
+        ('custom_setting_names', ''),
+        ('definition_hash', 'relations,types,functions'),
         ('delete_idle_fences', 'idle'),
         ('delivery_key', 'fence,nonce'),
         ('descendants', 'target'),
@@ -214,6 +220,7 @@ as $$
         ('end_writers', 'holder,seen'),
         ('ended_lease', null),
         ('enter', 'fence,token'),
+        ('enter_batch', 'fences,tokens,keys'),
         ('enter_session', 'fence,token'),
         ('evaluated_at', ''),
         ('examine_protections', 'tables'),
@@ -235,6 +242,7 @@ as $$
         ('format_time', 'at'),
         ('gap_around', 'fence,moment'),
         ('has_arrived', 'fence'),
+        ('has_definition', 'relations,types,functions,hash'),
         ('has_new_partition', 'relation'),
         ('has_optional_tables', ''),
         ('has_parent', 'relation'),
@@ -388,12 +396,14 @@ as $$
         ('require_ttl', 'ttl'),
         ('reserved_until', 't'),
         ('reset_for_tests', ''),
+        ('reset_session', 'has_rolled_back'),
         ('revision', ''),
         ('row_condition', 'relation,trigger,event,fence,fence_column,mode'),
         ('row_fence', 'prefix,value'),
         ('row_json', 'value'),
         ('row_version', 'row_json'),
         ('run_state', 'fence,scheduled_for,backfill'),
+        ('save_session', 'is_pooled'),
         ('schedule', null),
         ('scheduled_run', null),
         ('scheduled_runs', null),
@@ -411,6 +421,7 @@ as $$
         ('stored_answer', 'key'),
         ('stored_fence', 'fence,fence_column'),
         ('suspend_waiter', 'fence,nonce'),
+        ('table_code', 'relation'),
         ('table_name_hash', 'relation'),
         ('tables_in_schema', 'schema'),
         ('tables_under', 'view'),
@@ -431,6 +442,7 @@ as $$
         ('troubled_fences', null),
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
+        ('type_parts', 'types'),
         ('unfenced_tables', 'fence,writer'),
         ('uninstall', 'delete_records,force'),
         ('unprotect', 'target'),
@@ -447,6 +459,7 @@ as $$
         ('wake_key', 'nonce'),
         ('wake_next', 'fence'),
         ('wanted_triggers', 'target,fence,fence_column,mode,operations'),
+        ('was_planned_with', 'relations,types,functions,hash'),
         ('was_released', 'fence,hash'),
         ('watch_job', 'fence,token'),
         ('write_record', 'token_fence,token_number,token_holder,record_key,content,record_type'),
@@ -1400,7 +1413,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 110$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 111$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -5446,8 +5459,8 @@ $file$;
 
 -- sql/protections/has_slow_triggers.sql
 execute $file$
--- Returns whether a table in this mode has row triggers without the shortcut of fencegate.row_condition, as
--- until 0.1.14. They are safe, but check each row of a statement.
+-- Returns whether a table in this mode has row triggers without the present shortcut of
+-- fencegate.row_condition. They are safe, but slower for a statement of many rows, or of many fences.
 create or replace function fencegate.has_slow_triggers(relation regclass, mode text) returns boolean
     language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -5457,7 +5470,7 @@ begin
          where t.tgname like 'fencegate\_row\_%' and not exists (
              select from pg_depend d join pg_proc f on f.oid = d.refobjid
               where d.classid = 'pg_trigger'::regclass and d.objid = t.oid
-                and d.refclassid = 'pg_proc'::regclass and f.proname in ('admitted_at', 'admitted_value')
+                and d.refclassid = 'pg_proc'::regclass and f.proname in ('admitted_at', 'admitted_values')
              offset 0));
 end;
 $$;
@@ -6445,14 +6458,14 @@ execute $file$
 -- statement's first row, and treats their results as constants for its other rows.
 --
 --   one fence        fencegate.admitted_at
---   a fence column   fencegate.admitted_value, for the rows that have this value before and after the write
+--   a fence column   fencegate.admitted_values, for the rows that have one of them before and after the write
 --   optional mode    fencegate.nothing_to_check_at, and only if that is null, fencegate.tokens_admitted_at
 --   report mode      none, because it takes no locks
 --
 -- No shortcut can admit a stale write:
--- 1. It spares a token the trigger only if fencegate.admits has accepted that token. It refuses nothing by
---    itself: in every other case, the trigger fires and decides.
--- 2. fencegate.admits holds the token's lock until the transaction ends, or rolls back to an earlier
+-- 1. It spares a token the trigger only if fencegate.admits or fencegate.admitted_fences has accepted that
+--    token. It refuses nothing by itself: in every other case, the trigger fires and decides.
+-- 2. Both hold the token's lock until the transaction ends, or rolls back to an earlier
 --    savepoint. Either also ends the statement, and a rollback undoes its rows.
 -- 3. Postgres keeps the constants with one execution of a statement, and never with its plan. So a prepared
 --    statement, or a loop in a procedure, calls the functions again each time.
@@ -6483,7 +6496,7 @@ begin
         shortcut := format('fencegate.admitted_at(%L) is distinct from statement_timestamp()', fence);
     elsif mode = 'enforce' then
         shortcut := format('(%s) is not true', concat_ws(' and ',
-            format('%s = fencegate.admitted_value(%L, %L, %L, %L)',
+            format('%s = any (fencegate.admitted_values(%L, %L, %L, %L))',
                    row_values[1], relation, trigger, fence_column, coalesce(fence, '')),
             row_values[1] || ' = ' || row_values[2],
             'fencegate.evaluated_at() = statement_timestamp()'));
@@ -6801,8 +6814,6 @@ create or replace function fencegate.write_records(
 as $$
 #variable_conflict use_column
 declare
-    run text := fencegate.server_run();
-    free boolean[];
     verdicts text[];
     found_versions bigint[];
     writable boolean[];
@@ -6815,26 +6826,17 @@ begin
         raise exception 'fencegate.write_records needs a read committed transaction'
             using errcode = 'invalid_transaction_state', hint = 'begin isolation level read committed';
     end if;
-    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
-        setting := set_config('synchronous_commit', 'on', true);
-    end if;
     if current_setting('client_min_messages') = 'error' then
         -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
         setting := set_config('client_min_messages', 'warning', true);
     end if;
 
-    -- As in fencegate.admits: the locks, then in a later statement the rows. A batch never waits for a token that is being replaced.
-    free := array(
-        select pg_try_advisory_xact_lock_shared(fencegate.token_lock(t.holder))
-          from unnest(holders) with ordinality t(holder, n) order by t.n);
+    -- A token that is still current, but was not admitted, is being replaced.
     verdicts := array(
-        select case when not free[t.n] then 'busy'
-                    when c.holder is distinct from t.holder then 'stale'
-                    when c.server_run is distinct from run then 'not-renewed'
-                    else 'admit' end
-          from unnest(fences, holders) with ordinality t(fence, holder, n)
-          left join lateral (select c.holder, c.server_run from fencegate.current_token c
-                              where c.name = t.fence offset 0) c on true
+        select case when t.admitted = t.fence collate "C" then 'admit'
+                    else coalesce((fencegate.refusal(t.fence, t.holder)).reason, 'busy') end
+          from unnest(fences, holders, fencegate.admitted_fences(holders))
+               with ordinality t(fence, holder, admitted, n)
          order by t.n);
     if exists (select from unnest(verdicts) v where v <> 'admit') then
         return query
@@ -7272,6 +7274,185 @@ end;
 $$;
 $file$;
 
+-- sql/rows/custom_setting_names.sql
+execute $file$
+-- Returns the custom settings, such as app.region, that the database's own SQL may read. Postgres cannot list
+-- custom settings, so this takes each string with a dot from the code that calls `current_setting`. A name
+-- too many does no harm.
+--
+-- It reads parse trees, because Postgres locks an object's tables to print its SQL. A tree has the OID of a
+-- function, and the bytes of a string after four bytes of its length.
+create or replace function fencegate.custom_setting_names() returns setof text
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+declare
+    first_user_oid constant oid := 16384;
+begin
+    return query
+    with routine as (
+        select * from pg_proc where oid >= first_user_oid and pronamespace <> 'fencegate'::regnamespace
+    ), code (tree) as (
+        select concat(prosqlbody, proargdefaults) from routine
+         union all select adbin::text from pg_attrdef
+         union all select typdefaultbin::text from pg_type where typtype = 'd'
+         union all select conbin::text from pg_constraint where contype = 'c'
+         union all select concat(polqual, polwithcheck) from pg_policy
+         union all select concat(ev_qual, ev_action) from pg_rewrite where oid >= first_user_oid
+         union all select tgqual::text from pg_trigger where not starts_with(tgname, 'fencegate_')
+    ), string (value) as (
+        select quoted[1] collate "C"
+          from routine, regexp_matches(prosrc collate "C", '[''$]([^''$\s]+)(?=[''$])', 'g') quoted
+         where prosrc ~* 'current_setting'
+         union
+        select (select convert_from(string_agg(set_byte('\x00', 0, byte::int), '' order by place),
+                                    getdatabaseencoding())
+                  from string_to_table(bytes[1], ' ') with ordinality b (byte, place))
+          from code, regexp_matches(tree collate "C",
+                                    ':consttype (?:25|1043) [^[}]*\[(?: -?\d+){4} ([^]]+) \]', 'g') bytes
+         where tree ~ format(':funcid (%s|%s) ', 'current_setting(text)'::regprocedure::oid,
+                             'current_setting(text, boolean)'::regprocedure::oid)
+    )
+    select value collate "default" from string
+     where value ~ '^(\w|[^[:ascii:]])+(\.(\w|[^[:ascii:]])+)+$' and value !~* '^fencegate\.';
+end;
+$$;
+$file$;
+
+-- sql/rows/definition_hash.sql
+execute $file$
+-- Returns a hash that changes when the gateway would describe a table or a function differently. It is much
+-- cheaper than that description, which also lists the objects on which it depends: these are the arguments. A
+-- table's own OID is the first of `relations`.
+--
+-- Every change of a catalog's row gives the row a new `xmin`. An object that becomes relevant later, such as a
+-- new trigger or partition, adds a row that refers to a listed object.
+--
+-- Names are resolved with the caller's search path, so this function must not set one.
+create or replace function fencegate.definition_hash(relations oid[], types oid[], functions oid[])
+    returns bigint
+    language plpgsql stable set jit = off set enable_seqscan = off set plan_cache_mode = force_generic_plan
+as $$
+declare
+    first_user_oid constant oid := 16384;
+    user_types constant oid[] := array(select id from unnest(types) id where id >= first_user_oid);
+    versions xid[];
+    facts text[];
+begin
+    -- What also depends on roles, schemas and settings.
+    facts := array[current_user, current_setting('lc_monetary'), current_schemas(false)::text,
+                   current_setting('default_transaction_isolation'),
+                   user_types::regtype[]::text, functions::regproc[]::text, relations[1]::regclass::text,
+                   has_any_column_privilege(relations[1], 'select')::text,
+                   row_security_active(relations[1])::text]
+        || array(select concat(c.relnamespace::regnamespace, has_schema_privilege(c.relnamespace, 'usage'),
+                               case when c.relkind = 'S' then has_sequence_privilege(c.oid, 'usage, update') end)
+                   from pg_class c where c.oid = any (relations) and (c.oid = relations[1] or c.relkind = 'S'));
+    versions := array(
+        select xmin from pg_class where oid = any (relations)
+         union all select xmin from pg_inherits where inhparent = any (relations)
+         union all select xmin from pg_inherits where inhrelid = any (relations)
+         union all select xmin from pg_attribute where attrelid = any (relations) and attnum > 0
+         union all select xmin from pg_attrdef where adrelid = any (relations)
+         union all select xmin from pg_constraint where conrelid = any (relations)
+         union all select xmin from pg_index where indrelid = any (relations)
+         union all select xmin from pg_trigger where tgrelid = any (relations)
+         union all select xmin from pg_rewrite where ev_class = any (relations)
+         union all select xmin from pg_statistic_ext where stxrelid = any (relations)
+         union all select xmin from pg_type where oid = any (user_types)
+         union all select xmin from pg_constraint where contypid = any (user_types)
+         union all select xmin from pg_enum where enumtypid = any (user_types)
+         union all select xmin from pg_cast where oid >= first_user_oid
+         union all select xmin from pg_opclass where oid >= first_user_oid
+         union all select xmin from pg_extension where oid >= first_user_oid
+         union all select xmin from fencegate.protected_table where relation = any (relations)
+         union all select p.xmin from pg_class c, lateral (
+             select xmin from fencegate.protected_table
+              where schema_name = (select nspname from pg_namespace where oid = c.relnamespace)
+                and table_name = c.relname offset 0) p
+             where c.oid = relations[1]
+         -- Another function of the same name may overload a served one, or hide it.
+         union all select other.xmin from pg_proc p, lateral (
+             select xmin from pg_proc
+              where proname = p.proname
+                and pronamespace = any (p.pronamespace || array(select oid from pg_namespace
+                                                                 where nspname = any (current_schemas(false))))
+             offset 0) other
+             where p.oid = any (functions));
+    return hash_array_extended(versions, hash_array_extended(facts collate "C", 0));
+end;
+$$;
+$file$;
+
+-- sql/rows/enter_batch.sql
+execute $file$
+-- Begins the gateway's batch of row writes. Each write has a fence, a token, and the hexadecimal hash of its
+-- idempotency key or null. Returns the 1-based indexes of the writes that may run: their token is admitted
+-- under their fence, and their key is claimed and unused. The gateway runs the others one by one.
+--
+-- If no write may run, this raises an error. Otherwise the statement would still fire the table's statement
+-- triggers, which would record a refusal.
+create or replace function fencegate.enter_batch(fences text[], tokens text[], keys text[]) returns int[]
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+    set enable_seqscan = off set plan_cache_mode = force_generic_plan
+as $$
+declare
+    indexes int[];
+    setting text;
+begin
+    -- A write that waits for a lock holds up the other tenants of its batch.
+    setting := set_config('lock_timeout', '50ms', true);
+    indexes := array(
+        select w.n
+          from unnest(fences, keys,
+                      fencegate.admitted_fences(array(select fencegate.token_hash(t) from unnest(tokens) t)))
+               with ordinality w (fence, key, admitted, n)
+         where case when w.admitted is distinct from w.fence collate "C" then false
+                    when w.key is null then true
+                    -- A key that occurs twice is claimed only for its first write.
+                    else array_position(keys, w.key) = w.n
+                         and pg_try_advisory_xact_lock(fencegate.token_lock(decode(w.key, 'hex'))) end);
+    -- As in fencegate.claim_idempotency_key, a later statement looks for the key, so it sees the commit of the
+    -- request that had the lock before.
+    select array_agg(n), set_config('fencegate.token', string_agg(distinct tokens[n] collate "C", ' '), true)
+      into indexes, setting
+      from unnest(indexes) n
+     where not exists (select from fencegate.idempotency_key k where k.scope = decode(keys[n], 'hex') offset 0);
+    if indexes is null then
+        raise exception 'fencegate: the gateway runs the writes of this batch one by one';
+    end if;
+    -- For fencegate.admitted_values.
+    setting := set_config('fencegate.batch', 'on', true);
+    return indexes;
+end;
+$$;
+$file$;
+
+-- sql/rows/has_definition.sql
+execute $file$
+-- Returns whether fencegate.definition_hash still has this result. It is volatile, so that it reads the catalog
+-- with a new snapshot: the statement's own may be older than a migration for whose lock it has waited.
+create or replace function fencegate.has_definition(relations oid[], types oid[], functions oid[], hash bigint)
+    returns boolean
+    language plpgsql volatile
+as $$
+begin
+    return fencegate.definition_hash(relations, types, functions) = hash;
+end;
+$$;
+
+-- fencegate.has_definition when Postgres plans the statement, at no cost for its executions. It is declared
+-- immutable, although it is not. Postgres plans a statement again after each change of the table that it
+-- writes, but not after a change of that table's types and trigger functions.
+create or replace function fencegate.was_planned_with(relations oid[], types oid[], functions oid[], hash bigint)
+    returns boolean
+    language plpgsql immutable
+as $$
+begin
+    return fencegate.has_definition(relations, types, functions, hash);
+end;
+$$;
+$file$;
+
 -- sql/rows/is_same_json.sql
 execute $file$
 -- Returns whether two JSON texts differ only in white space and in the escapes of their strings. A client that parses
@@ -7306,6 +7487,8 @@ $file$;
 
 -- sql/rows/reached_source.sql
 execute $file$
+-- Only for the gateways of 0.2.0, during a rolling upgrade.
+--
 -- Returns the bodies of the user's functions that may run for a request, as one text. The request calls a
 -- function with the body `source`, or writes the table `relation`. The gateway searches the result for
 -- statements that change a session.
@@ -7402,6 +7585,52 @@ end;
 $$;
 $file$;
 
+-- sql/rows/reset_session.sql
+execute $file$
+-- Undoes what a request has left in its session, because the next request may be another tenant's.
+-- `has_rolled_back` says whether the request has rolled back a transaction.
+--
+-- The gateway calls this in a transaction that follows the request's own. If the session cannot be cleaned,
+-- this raises an error, and the gateway disconnects. That transaction is then still open, so a pooler closes
+-- the session, too, and gives it to no other client.
+--
+-- `discard all` would drop the gateway's prepared statements, and `discard sequences` would use up a
+-- sequence's cache in each request.
+create or replace function fencegate.reset_session(has_rolled_back boolean) returns void
+    language plpgsql volatile
+as $$
+declare
+    -- It is empty after a function's own `reset all`.
+    saved text := nullif(pg_catalog.current_setting('fencegate.session_settings', true), '');
+    -- PL/pgSQL keeps using the row type of a table that is gone. Only the session's pending statistics show a
+    -- table that was rolled back.
+    has_tables boolean := has_rolled_back
+        and pg_catalog.pg_stat_get_xact_tuples_inserted('pg_catalog.pg_type'::regclass) > 0;
+    pair text[];
+    value text;
+begin
+    perform pg_catalog.pg_advisory_unlock_all();
+    if not has_tables and pg_catalog.pg_my_temp_schema() <> 0 then
+        has_tables := exists (select from pg_catalog.pg_depend
+                               where refclassid = 'pg_catalog.pg_namespace'::regclass
+                                 and refobjid = pg_catalog.pg_my_temp_schema());
+    end if;
+    if has_tables or saved is null then
+        raise exception 'fencegate: the gateway closes this session, because its request has %',
+                        case when has_tables then 'created a temporary table' else 'run `reset all`' end;
+    end if;
+    execute 'close all';
+    unlisten *;
+    reset session authorization;
+    reset all;
+    foreach pair slice 1 in array saved::text[] loop
+        value := pg_catalog.set_config(pair[1], pair[2], false);
+    end loop;
+    value := pg_catalog.set_config('fencegate.session_settings', saved, false);
+end;
+$$;
+$file$;
+
 -- sql/rows/row_json.sql
 execute $file$
 -- Returns a row or a value as the gateway's responses have it, whatever the session's settings are. The
@@ -7425,6 +7654,50 @@ create or replace function fencegate.row_version(row_json text) returns bigint
                        & ('x' || encode(substr(sha256(convert_to(row_json, 'UTF8')), 1, 8), 'hex'))::bit(64)::bigint);
 $file$;
 
+-- sql/rows/save_session.sql
+execute $file$
+-- Stores what fencegate.reset_session restores: the role, and the settings that a pooler, a login trigger or
+-- the gateway has made. The gateway calls this before a request sets anything. It is slow, so it does nothing
+-- if the session has its settings stored already.
+--
+-- Only a pooler or a login trigger can have made a custom setting that `reset all` would remove.
+create or replace function fencegate.save_session(is_pooled boolean) returns void
+    language plpgsql volatile
+as $$
+declare
+    names text[];
+    custom text;
+begin
+    if pg_catalog.current_setting('fencegate.session_settings', true) <> '' then
+        return;
+    end if;
+    names := array(select name from pg_catalog.pg_settings
+                    where source = 'session' and name !~ '^transaction_(isolation|read_only|deferrable)$');
+    if is_pooled or exists (select from pg_catalog.pg_event_trigger where evtevent = 'login') then
+        for custom in select name from fencegate.custom_setting_names() name loop
+            -- A value from the role, the database or the server's file outlasts the reset, so leave it out.
+            -- Only a trial shows that, and the exception undoes the trial.
+            begin
+                if pg_catalog.current_setting(custom, true) <> '' then
+                    if pg_catalog.current_setting(custom) <> pg_catalog.set_config(custom, null, true) then
+                        names := names || custom;
+                    end if;
+                    raise no_data_found;
+                end if;
+            exception when no_data_found or insufficient_privilege or cant_change_runtime_param then
+                null;
+            end;
+        end loop;
+    end if;
+    -- The roles come last, because they may lack the privileges for the other settings.
+    perform pg_catalog.set_config(
+                'fencegate.session_settings',
+                pg_catalog.array_agg(array[name, pg_catalog.current_setting(name)] order by place)::text, false)
+       from pg_catalog.unnest(names || '{session_authorization, role}') with ordinality s (name, place);
+end;
+$$;
+$file$;
+
 -- sql/rows/stored_answer.sql
 execute $file$
 -- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is
@@ -7446,6 +7719,147 @@ begin
         -- The answer may not have reached the standbys yet, if the wait of its commit was cancelled.
         perform fencegate.require_durable_commit();
     end if;
+end;
+$$;
+$file$;
+
+-- sql/rows/table_code.sql
+execute $file$
+-- Returns whether the catalog proves that a read of a table, and a write, runs no code of the user's. Such a
+-- request is *plain*: it reads no setting of a tenant, and leaves nothing in its session. Also returns the
+-- functions on which that answer depends. Takes no lock on the table.
+--
+-- Each test is a list of what is allowed, so whatever it overlooks is slower, and not unsafe. Only parse trees
+-- name the built-in functions of an expression: pg_depend leaves them out.
+create or replace function fencegate.table_code(
+    relation oid, out has_plain_reads boolean, out has_plain_writes boolean, out functions oid[]
+) language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
+as $$
+declare
+    first_user_oid constant oid := 16384;
+    plain_nodes constant text := 'ARRAY|ARRAYCOERCEEXPR|ARRAYEXPR|BOOLEANTEST|BOOLEXPR|CASE|CASEEXPR|CASETESTEXPR|'
+        'CASEWHEN|COALESCE|COALESCEEXPR|COERCETODOMAIN|COERCETODOMAINVALUE|COERCEVIAIO|COLLATE|COLLATEEXPR|CONST|'
+        'DISTINCTEXPR|FIELDSELECT|FUNCEXPR|MINMAX|MINMAXEXPR|NAMEDARGEXPR|NULLIFEXPR|NULLTEST|OPEXPR|RELABELTYPE|'
+        'ROW|ROWEXPR|SCALARARRAYOPEXPR|SQLVALUEFUNCTION|SUBSCRIPTINGREF|VAR|WHEN';
+    -- Sequences, the clock, random UUIDs, and triggers that only check a constraint or set the time.
+    plain_functions constant name[] := '{nextval, clock_timestamp, gen_random_uuid, uuidv4, uuidv7,
+        uuid_generate_v1, uuid_generate_v1mc, uuid_generate_v4, moddatetime, unique_key_recheck,
+        RI_FKey_check_ins, RI_FKey_check_upd, RI_FKey_noaction_del, RI_FKey_noaction_upd,
+        RI_FKey_restrict_del, RI_FKey_restrict_upd}';
+    time_types constant oid[] := '{date, time, timetz, timestamp, timestamptz}'::regtype[];
+    clock constant text := '(?: (?:pg_catalog\.)? (?:now|(?:clock|statement|transaction)_timestamp) \s* \(\s*\)
+                              | (?:current_timestamp|localtimestamp) (?:\s* \(\d\))? | current_date )';
+    zone constant text := $z$ '[\w/]+' (?:::text)? $z$;
+    -- The body of a trigger that only sets columns to the current time.
+    sets_time constant text := format(
+        '(?ix) ^\s* begin \s+
+         (?: new \. (?:\w+|"\w+") \s* :?= \s*
+             (?: %1$s (?:\s+ at \s+ time \s+ zone \s+ %2$s)? | timezone \( %2$s , \s* %1$s \) ) \s* ; \s* )+
+         return \s+ new \s* ; \s* end \s* ;? \s* $', clock, zone);
+    family oid[];
+    types oid[];
+begin
+    family := array(
+        with recursive member (oid) as (
+            select relation
+             union
+            select unnest(array(select i.inhrelid from pg_inherits i where i.inhparent = member.oid)) from member)
+        table member);
+    types := fencegate.type_parts(array(select distinct a.atttypid from pg_attribute a
+                                         where a.attrelid = any (family) and a.attnum > 0));
+    with trigger as (
+        -- Bits 3 to 5 of the type are insert, delete and update. Bits 1 and 2 mean `before`, for each row.
+        select distinct t.tgfoid as function, t.tgtype & 3 = 3 as is_before_row, t.tgqual::text as condition
+          from pg_trigger t
+         where t.tgrelid = any (family) and t.tgenabled <> 'D' and t.tgtype & 28 <> 0
+           and not (starts_with(t.tgname, 'fencegate_')
+                    and t.tgfoid = any (array(select p.oid from pg_proc p
+                                               where p.proname in ('check_row', 'check_rows', 'check_statement')
+                                                 and p.pronamespace = 'fencegate'::regnamespace)))
+    ), expression (tree, is_of_write) as (
+        -- The planner may evaluate a part of these for a read, too.
+        select k.conbin::text, false from pg_constraint k where k.conrelid = any (family)
+         union select k.conbin::text, false from pg_constraint k where k.contypid = any (types)
+         union select concat(i.indexprs, i.indpred), false from pg_index i where i.indrelid = any (family)
+         union select p.partexprs::text, false from pg_partitioned_table p where p.partrelid = any (family)
+         union select s.stxexprs::text, false from pg_statistic_ext s where s.stxrelid = any (family)
+         union select d.adbin::text, (select a.attgenerated <> 'v' from pg_attribute a
+                                       where (a.attrelid, a.attnum) = (d.adrelid, d.adnum))
+                 from pg_attrdef d where d.adrelid = any (family)
+         union select t.typdefaultbin::text, true from pg_type t where t.oid = any (types)
+         union select condition, true from trigger
+    ), operator_class (oid) as (
+        select unnest(i.indclass) from pg_index i where i.indrelid = any (family)
+         union select unnest(p.partclass) from pg_partitioned_table p where p.partrelid = any (family)
+         union select c.oid from pg_opclass c
+                where c.oid >= first_user_oid and c.opcdefault and c.opcintype = any (types)
+    ), called (function, is_of_write, is_before_row) as (
+        select id[1]::oid, is_of_write, false from expression, regexp_matches(tree, 'funcid ([1-9]\d*)', 'g') id
+         union select function, true, is_before_row from trigger
+         union select c.castfunc, false, false from pg_cast c
+                where c.oid >= first_user_oid and (c.castsource = any (types) or c.casttarget = any (types))
+         union select r.rngsubdiff, false, false from pg_range r
+                where r.rngtypid = any (types) and r.rngtypid >= first_user_oid
+         union select p.amproc, false, false from operator_class o, lateral (
+                   select p.amproc from pg_opclass c join pg_amproc p on p.amprocfamily = c.opcfamily
+                    where c.oid = o.oid and c.oid >= first_user_oid and not exists (
+                              select from pg_depend d
+                               where (d.classid, d.objid, d.deptype) = ('pg_opclass'::regclass, c.oid, 'e'))
+                   offset 0) p
+    ), part (is_plain, is_of_write) as (
+        select c.relkind in ('r', 'p') and not row_security_active(relation), false
+          from pg_class c where c.oid = any (family)
+         union all
+        select false, true from pg_rewrite r where r.ev_class = any (family)
+         union all
+        -- A cast to another domain would run that domain's constraints.
+        select tree !~ ('\{(?!(' || plain_nodes || ') )')
+               and types @> array(select id[1]::oid from regexp_matches(tree, ':resulttype (\d+)', 'g') id
+                                   where id[1]::oid >= first_user_oid),
+               is_of_write
+          from expression where tree is not null
+         union all
+        select case when p.oid < first_user_oid or exists (
+                             select from pg_depend d
+                              where (d.classid, d.objid, d.deptype) = ('pg_proc'::regclass, p.oid, 'e'))
+                    then p.provolatile = 'i' or p.proname = any (plain_functions)
+                         -- `now`, and what converts or compares times in the session's zone.
+                         or p.oid < first_user_oid and p.provolatile = 's'
+                            and (p.proargtypes::oid[] || p.prorettype) && time_types
+                    else c.is_before_row
+                         and regexp_replace(p.prosrc collate "C", '--[^\r\n]*', '', 'g') ~ sets_time
+                         and p.prolang = (select l.oid from pg_language l where l.lanname = 'plpgsql') end,
+               c.is_of_write
+          from called c, lateral (select * from pg_proc p where p.oid = c.function offset 0) p
+    )
+    select bool_and(is_plain is true) filter (where not is_of_write), bool_and(is_plain is true),
+           array(select distinct function from called where function >= first_user_oid order by 1)
+      into has_plain_reads, has_plain_writes, functions
+      from part;
+end;
+$$;
+$file$;
+
+-- sql/rows/type_parts.sql
+execute $file$
+-- Returns these types, and those that they are made of.
+create or replace function fencegate.type_parts(types oid[]) returns oid[]
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
+as $$
+begin
+    return array(
+        with recursive part (oid) as (
+            select unnest(types)
+             union
+            select unnest(array[t.typbasetype, t.typelem]
+                          || array(select a.atttypid from pg_attribute a
+                                    where a.attrelid = t.typrelid and a.attnum > 0)
+                          || array(select r.rngsubtype from pg_range r
+                                    where t.oid in (r.rngtypid, r.rngmultitypid)))
+              from part, lateral (select * from pg_type t where t.oid = part.oid offset 0) t)
+        select oid from part where oid <> 0 order by oid);
 end;
 $$;
 $file$;
@@ -7960,29 +8374,52 @@ $file$;
 
 -- sql/tables/admitted_value.sql
 execute $file$
--- The shortcut for a table with a fence column: see fencegate.row_condition. If the newest token may write,
--- returns the value that this column has in the rows of the token's fence. It is the inverse of
--- fencegate.row_fence.
---
--- It returns null if the trigger's condition reads a column that has another name by now, so that
--- fencegate.check_row refuses the write. The condition cannot simply pass the column's number: a restore
--- renumbers the columns, but leaves the condition's constants as they are.
+-- Only for the triggers of 0.2.0, until fencegate.renew_protections has replaced them.
 create or replace function fencegate.admitted_value(
     relation regclass, trigger text, fence_column text, prefix text
 ) returns text
     language plpgsql immutable security definer set search_path = pg_catalog, pg_temp
-    set enable_seqscan = off
+as $$
+begin
+    return (fencegate.admitted_values(relation, trigger, fence_column, prefix))[1];
+end;
+$$;
+$file$;
+
+-- sql/tables/admitted_values.sql
+execute $file$
+-- The shortcut for a table with a fence column: see fencegate.row_condition. If the newest token may write,
+-- returns the value that this column has in the rows of the token's fence. It is the inverse of
+-- fencegate.row_fence. In a batch of the gateway, it returns the value of each token that may write.
+--
+-- It returns no value if the trigger's condition reads a column that has another name by now, so that
+-- fencegate.check_row refuses the write. The condition cannot simply pass the column's number: a restore
+-- renumbers the columns, but leaves the condition's constants as they are.
+create or replace function fencegate.admitted_values(
+    relation regclass, trigger text, fence_column text, prefix text
+) returns text[]
+    language plpgsql immutable security definer set search_path = pg_catalog, pg_temp
+    set enable_seqscan = off set plan_cache_mode = force_generic_plan
 as $$
 declare
     fence text;
     hash bytea;
 begin
+    -- The setting decides only how many tokens are checked. A lock of a thousand fences needs just one.
+    if current_setting('fencegate.batch', true) = 'on' then
+        return array(
+            select nullif(substr(admitted, length(prefix) + 1), '')
+              from unnest(fencegate.admitted_fences(array(
+                       select fencegate.token_hash(token)
+                         from string_to_table(current_setting('fencegate.token', true), ' ') token))) admitted
+             where admitted ^@ prefix and (select fence_column = fencegate.condition_column(relation, trigger)));
+    end if;
     select t.name, t.holder into fence, hash
       from fencegate.current_token t where t.holder = fencegate.newest_hash();
     return case when found and fence ^@ prefix
                  and fencegate.condition_column(relation, trigger) = fence_column
                  and fencegate.admits(fence, hash)
-                then nullif(substr(fence, length(prefix) + 1), '') end;
+                then array[nullif(substr(fence, length(prefix) + 1), '')] end;
 end;
 $$;
 $file$;
@@ -8114,7 +8551,7 @@ $file$;
 
 -- sql/tables/evaluated_at.sql
 execute $file$
--- Returns the start of the statement in which Postgres has evaluated fencegate.admitted_value: see
+-- Returns the start of the statement in which Postgres has evaluated fencegate.admitted_values: see
 -- fencegate.row_condition. Its names are qualified for the same reason as in fencegate.is_first_row.
 create or replace function fencegate.evaluated_at() returns timestamptz
     language plpgsql immutable
@@ -8424,6 +8861,36 @@ begin
        from fencegate.current_token t
       where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run();
     return found;
+end;
+$$;
+$file$;
+
+-- sql/tokens/admitted_fences.sql
+execute $file$
+-- fencegate.admits for the tokens of a batch, with the same two steps. For each SHA-256 hash, returns the fence
+-- under which its token may write, or null.
+--
+-- A batch also writes for other fences, so it never waits: a token that is being replaced gets null. Above read
+-- committed, the snapshot may be older than the locks, so all tokens get null.
+create or replace function fencegate.admitted_fences(hashes bytea[]) returns text[]
+    language plpgsql volatile set enable_seqscan = off set plan_cache_mode = force_generic_plan
+as $$
+declare
+    run constant text := fencegate.server_run();
+    is_read_committed constant boolean := current_setting('transaction_isolation') like 'read %';
+    locked bytea[];
+    setting text;
+begin
+    locked := array(
+        select case when is_read_committed and pg_try_advisory_xact_lock_shared(fencegate.token_lock(hash))
+                    then hash end
+          from unnest(hashes) hash);
+    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
+        setting := set_config('synchronous_commit', 'on', true);
+    end if;
+    return array(select (select t.name from fencegate.current_token t
+                          where t.holder = hash and t.server_run = run limit 1)
+                   from unnest(locked) hash);
 end;
 $$;
 $file$;
@@ -9289,6 +9756,26 @@ end;
 $$;
 $file$;
 
+-- sql/install/pin_standard_strings.sql
+execute $file$
+-- PL/pgSQL reads a function's strings in each session that calls it. With standard_conforming_strings = off,
+-- their backslashes would begin escapes.
+do $$
+declare
+    routine text;
+begin
+    for routine in
+        select o.identity from fencegate.schema_objects() o
+          join pg_proc p on p.oid = case when o.kind = 'function' then o.identity::regprocedure end
+          join pg_language l on l.oid = p.prolang
+         where o.is_own and l.lanname = 'plpgsql' and strpos(p.prosrc, chr(92)) > 0
+    loop
+        execute format('alter function %s set standard_conforming_strings = on', routine);
+    end loop;
+end;
+$$;
+$file$;
+
 -- sql/install/revoke.sql
 execute $file$
 -- Rights. `grant usage on schema fencegate to app` is all that a program needs: it may then use what the
@@ -9479,14 +9966,23 @@ execute $file$
 -- The functions of this folder run with the rights of their caller.
 grant execute on function
     fencegate.claim_idempotency_key(bytea),
+    fencegate.custom_setting_names(),
+    fencegate.definition_hash(oid[], oid[], oid[]),
+    fencegate.enter_batch(text[], text[], text[]),
+    fencegate.has_definition(oid[], oid[], oid[], bigint),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
+    fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
+    fencegate.save_session(boolean),
     fencegate.stored_answer(bytea),
-    fencegate.value_in_utc(text, anyelement)
+    fencegate.table_code(oid),
+    fencegate.type_parts(oid[]),
+    fencegate.value_in_utc(text, anyelement),
+    fencegate.was_planned_with(oid[], oid[], oid[], bigint)
 to public;
 $file$;
 
@@ -9515,6 +10011,7 @@ execute $file$
 grant execute on function
     fencegate.admitted_at(text),
     fencegate.admitted_value(regclass, text, text, text),
+    fencegate.admitted_values(regclass, text, text, text),
     fencegate.evaluated_at(),
     fencegate.nothing_to_check_at(),
     fencegate.tokens_admitted_at(),
@@ -9538,6 +10035,7 @@ grant execute on function
     fencegate.leave_session(text, text),
     fencegate.is_guarded(text),
     fencegate.try_enter(text, text),
+    fencegate.admitted_fences(bytea[]),
     fencegate.refusal(text, bytea),
     fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),
@@ -9652,6 +10150,7 @@ $file$;
     end if;
 
     -- The caller's transaction may go on.
-    perform set_config('search_path', path, true), set_config('client_min_messages', messages, true);
+    perform set_config('search_path', path, true), set_config('client_min_messages', messages, true),
+            set_config('standard_conforming_strings', strings, true);
 end;
 $fencegate$;
