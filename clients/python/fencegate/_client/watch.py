@@ -16,7 +16,7 @@ class Watch:
         self._timer = asyncio.get_running_loop().call_later(self._interval, self._look)
 
     def _look(self) -> None:
-        if self._lease.lost and self._task:
+        if self._lease.lost and not self._lease._awaits_end_of_job() and self._task:
             self._has_cancelled = True
             self._task.cancel()
         else:

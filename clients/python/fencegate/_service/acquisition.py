@@ -201,7 +201,9 @@ class Acquisition:
     def _is_in_the_way(self, lease: Lease) -> bool:
         if self.options.limit or lease not in _acquired:
             return False
-        if lease.tokens.keys().isdisjoint(self.fences) or lease._is_lost():
+        if lease.tokens.keys().isdisjoint(self.fences) or (
+            lease._is_lost() and not lease._awaits_end_of_job()
+        ):
             return False
         database = self._service.database
         return _acquired[lease][0] is self._service or bool(database and database.is_same(lease._store()))

@@ -17,6 +17,11 @@ export function isTokenList(text: string): boolean {
   return text.split(/ +/).every(isToken)
 }
 
+/** Returns the fence with a token that keeps its number, and that the database refuses as stale. */
+export function withoutSecret({ name, token }: Fence): Fence {
+  return { name, token: token.replace(/[0-9a-f]{32}$/, '0'.repeat(32)) }
+}
+
 /** Returns the names and the tokens, as two arrays of Postgres. */
 export function arraysOf(fences: readonly Fence[]): string[] {
   return [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
