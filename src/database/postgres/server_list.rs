@@ -129,8 +129,8 @@ fn for_fencegate(server: PgConnectOptions) -> PgConnectOptions {
     }
     // PgBouncer refuses `extra_float_digits` by default.
     let server = direct_session::with_proof(server).extra_float_digits(None);
-    // Without a cache, sqlx uses unnamed statements, which a pooler loses outside a transaction. A gateway has
-    // a statement for each table that it writes, and one that has left the cache costs three round trips.
+    // Without a cache, sqlx uses unnamed statements, which a pooler loses outside a transaction. A gateway
+    // has a statement for each table that it writes, and one that has left the cache costs three round trips.
     server.statement_cache_capacity(400)
 }
 

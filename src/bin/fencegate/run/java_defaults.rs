@@ -6,8 +6,8 @@
 //! | `hash.jar` | the hashes of the tokens, which are no secret | all users | when no process is left |
 //!
 //! Java ignores a jar that it cannot read. So without `hash.jar`, a step that changes its user or outlives
-//! `run` would write without a token. They are jars because the JVM fails at its exit if it has to archive its
-//! classes with a folder on the class path.
+//! `run` would write without a token. They are jars because the JVM fails at its exit if it has to archive
+//! its classes with a folder on the class path.
 
 use std::{
     ffi::OsString,

@@ -3,7 +3,7 @@
 //! | variable | contents | read by |
 //! | --- | --- | --- |
 //! | `PGOPTIONS` | all tokens | most drivers, unless the program has `options` of its own |
-//! | `PGAPPNAME` | the hashes of the tokens, for optional mode and to see sessions | most drivers, and postgres.js |
+//! | `PGAPPNAME` | the hashes, for optional mode and to see sessions | most drivers, and postgres.js |
 //! | `JAVA_TOOL_OPTIONS` | jars with both, as the defaults of pgjdbc | Java |
 
 use std::ffi::OsString;

@@ -8,8 +8,8 @@ use crate::{name::FenceName, store::FenceSetting};
 pub(crate) struct Caller {
     pub(crate) client: String,
     pub(crate) fence: FenceName,
-    /// The operator's setting, and the fence without its prefix. Only a table with a fence column has it, or a
-    /// function with a fence argument.
+    /// The operator's setting, and the fence without its prefix. Only a table with a fence column has it, or
+    /// a function with a fence argument.
     pub(crate) tenant: Option<(FenceSetting, String)>,
 }
 

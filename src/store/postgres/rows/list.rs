@@ -245,7 +245,8 @@ impl<'a> List<'a> {
     /// Returns a query that makes a page of these rows. Its one row has the JSON objects that fit, whether
     /// more rows follow, whether a key is ambiguous, and the position of the last object.
     ///
-    /// Postgres computes a row of `measured` only when it is needed, so it stops at the first that does not fit.
+    /// Postgres computes a row of `measured` only when it is needed, so it stops at the first that does not
+    /// fit.
     fn select_page(&self, sql: &StatementBuilder<'a>, rows: &str) -> String {
         let mut texts = String::new();
         let mut length = String::from("octet_length(json) + 1");

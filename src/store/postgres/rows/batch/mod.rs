@@ -1,11 +1,11 @@
-//! Writes of single rows that wait for a connection share one statement and one commit, if they differ only in
-//! their values. Postgres spends most of a write's time once for each statement and transaction.
+//! Writes of single rows that wait for a connection share one statement and one commit, if they differ only
+//! in their values. Postgres spends most of a write's time once for each statement and transaction.
 //!
 //! There is no timer and no worker: the write that gets the next connection takes the others along. A batch
 //! reports only successes. Its other writes then run alone, so each error has one source.
 //!
-//! A batch has the tokens of several tenants. So only a plain table has batches, and the statement fails if the
-//! table has changed since its definition was read.
+//! A batch has the tokens of several tenants. So only a plain table has batches, and the statement fails if
+//! the table has changed since its definition was read.
 
 mod queue;
 mod statement;

@@ -75,7 +75,8 @@ impl BatchedWrite {
         let is_complete = RequestRejection::Incomplete.unless(&all_of(checks), "");
         let (before_write, after_write) = (&definition.before_write, &definition.after_write);
         // The `case` orders the steps: the fences are entered before the table's statement triggers fire. The
-        // condition on `n` is always true, but makes the planner expect one write, so that it looks up each row.
+        // condition on `n` is always true, but makes the planner expect one write, so that it looks up each
+        // row.
         let statement = sql.finish(format_args!(
             "with request (n) as materialized (
                  select n from pg_catalog.unnest((select fencegate.enter_batch({fences}, {tokens}, {keys}))) n
@@ -105,8 +106,9 @@ fn needs_own_checks(request: &RowRequest<'_>) -> bool {
         || changes_referenced_column(request)
 }
 
-/// Returns whether an update may change a column to which a foreign key refers. Postgres checks that after the
-/// statement, by when another tenant's write may have taken the old value, and with it the referring rows.
+/// Returns whether an update may change a column to which a foreign key refers. Postgres checks that after
+/// the statement, by when another tenant's write may have taken the old value, and with it the referring
+/// rows.
 fn changes_referenced_column(request: &RowRequest<'_>) -> bool {
     let table = request.scope.table;
     let mut referenced = table.columns.iter().filter(|(_, column)| column.is_referenced);
@@ -118,8 +120,8 @@ fn changes_referenced_column(request: &RowRequest<'_>) -> bool {
     })
 }
 
-/// Returns the update or the delete of the rows that exist, if the writes can have one. It leaves out the rows
-/// that others have locked, so that one tenant's lock holds up no other tenant.
+/// Returns the update or the delete of the rows that exist, if the writes can have one. It leaves out the
+/// rows that others have locked, so that one tenant's lock holds up no other tenant.
 fn change<'a>(
     request: &RowRequest<'a>,
     sql: &mut StatementBuilder<'a>,

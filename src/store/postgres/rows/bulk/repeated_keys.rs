@@ -1,7 +1,7 @@
 //! Finds the rows of an upsert that have the same key, because one statement can change a row only once.
 //!
-//! The gateway sees that two keys have the same text. Only Postgres knows whether different texts are the same
-//! key, for example in `citext`, after rounding, or in a generated column.
+//! The gateway sees that two keys have the same text. Only Postgres knows whether different texts are the
+//! same key, for example in `citext`, after rounding, or in a generated column.
 
 use sqlx::Row;
 

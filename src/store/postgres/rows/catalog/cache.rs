@@ -1,7 +1,7 @@
 //! Cache of the definitions of tables or of functions.
 //!
-//! A definition is expensive to read, and seldom changes. So when it is [`DEFINITION_TTL`] old, one cheap query
-//! confirms that it is still current. That query also confirms the other definitions that are in use.
+//! A definition is expensive to read, and seldom changes. So when it is [`DEFINITION_TTL`] old, one cheap
+//! query confirms that it is still current. That query also confirms the other definitions that are in use.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -28,7 +28,8 @@ impl Definitions {
         &self.functions[&function.name]
     }
 
-    /// Returns whether the catalog proves that a request which writes these tables runs no code of the user's.
+    /// Returns whether the catalog proves that a request which writes these tables runs no code of the
+    /// user's.
     pub(in crate::store::postgres) fn has_plain_writes(&self) -> bool {
         self.functions.is_empty() && self.tables.values().all(|table| table.has_plain_writes)
     }
