@@ -1,9 +1,9 @@
 -- Returns the custom settings, such as app.region, that the database's own SQL may read. Postgres cannot list
--- custom settings, so this takes each string with a dot from the code that calls `current_setting`. A name
--- too many does no harm.
+-- custom settings, so this takes each string with a dot from that SQL, which may pass it to `current_setting`
+-- through another function. A name too many does no harm.
 --
--- It reads parse trees, because Postgres locks an object's tables to print its SQL. A tree has the OID of a
--- function, and the bytes of a string after four bytes of its length.
+-- It reads parse trees, because Postgres locks an object's tables to print its SQL. A tree has the bytes of a
+-- string after four bytes of its length, and 46 is the dot.
 create or replace function fencegate.custom_setting_names() returns setof text
     language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
 as $$
@@ -24,15 +24,14 @@ begin
     ), string (value) as (
         select quoted[1] collate "C"
           from routine, regexp_matches(prosrc collate "C", '[''$]([^''$\s]+)(?=[''$])', 'g') quoted
-         where prosrc ~* 'current_setting'
+         where prosrc ~ '\.'
          union
         select (select convert_from(string_agg(set_byte('\x00', 0, byte::int), '' order by place),
                                     getdatabaseencoding())
                   from string_to_table(bytes[1], ' ') with ordinality b (byte, place))
           from code, regexp_matches(tree collate "C",
                                     ':consttype (?:25|1043) [^[}]*\[(?: -?\d+){4} ([^]]+) \]', 'g') bytes
-         where tree ~ format(':funcid (%s|%s) ', 'current_setting(text)'::regprocedure::oid,
-                             'current_setting(text, boolean)'::regprocedure::oid)
+         where bytes[1] like '% 46 %'
     )
     select value collate "default" from string
      where value ~ '^(\w|[^[:ascii:]])+(\.(\w|[^[:ascii:]])+)+$' and value !~* '^fencegate\.';

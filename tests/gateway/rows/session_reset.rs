@@ -121,16 +121,23 @@ async fn pooled_session_keeps_its_encoding_and_the_settings_of_connect_query() {
 #[tokio::test]
 async fn pooled_session_keeps_a_custom_setting_that_a_function_reads() {
     let backend = Backend::postgres().await;
-    backend.session().await.must(FUNCTIONS).await;
-    let startup = "connect_query='set app.region = europe'";
+    let indirect = "
+        create function setting(name text) returns text return current_setting(name, true);
+        create function place() returns text return setting('app.city');
+        create function address(tenant text) returns text language plpgsql
+            as $$ begin return setting('app.street') || place(); end $$";
+    let mut sql = backend.session().await;
+    sql.must(&format!("{FUNCTIONS}; {indirect}")).await;
+    let startup = "connect_query='set app.region = europe; set app.street = main; set app.city = town'";
     let pooler = PgBouncer::start_with_startup(backend.postgres.as_ref().unwrap(), 1, startup).await;
-    let client = gateway(&pooler.url(), &["probe"]).await;
+    let client = gateway(&pooler.url(), &["probe", "address"]).await;
     let token = client.acquire_for("london", "1h").await;
     for _ in 0..2 {
         assert_eq!(
             call(&client, "london", &token, "probe", 200).await["region"],
             "europe"
         );
+        assert_eq!(call(&client, "london", &token, "address", 200).await, "maintown");
     }
 }
 
