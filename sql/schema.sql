@@ -197,6 +197,7 @@ as $$
         ('check_write', 'fence,relation,is_report'),
         ('claim_idempotency_key', 'key'),
         ('clock', ''),
+        ('code_version', 'relation'),
         ('complete', 'fence,token'),
         ('complete_hash', 'prefix'),
         ('complete_run', 'fence,hash'),
@@ -330,6 +331,7 @@ as $$
         ('own_triggers', 'relation'),
         ('partition_tree', 'target'),
         ('pattern_warning', 'fence_or_prefix'),
+        ('planned_code_version', 'relation'),
         ('prepare_handover', ''),
         ('present_protections', ''),
         ('printable', 'content'),
@@ -7274,6 +7276,31 @@ end;
 $$;
 $file$;
 
+-- sql/rows/code_version.sql
+execute $file$
+-- Returns a number that changes with a table's own triggers, defaults and rules. It is volatile for the same
+-- reason as fencegate.has_definition, and cheap enough for a statement that is planned in each request.
+create or replace function fencegate.code_version(relation oid) returns bigint
+    language plpgsql volatile
+as $$
+begin
+    return coalesce(pg_catalog.sum(xmin::text::bigint), 0)
+      from (select xmin from pg_catalog.pg_trigger where tgrelid = relation
+             union all select xmin from pg_catalog.pg_attrdef where adrelid = relation
+             union all select xmin from pg_catalog.pg_rewrite where ev_class = relation) code;
+end;
+$$;
+
+-- fencegate.code_version when Postgres plans the statement. It is declared immutable, although it is not.
+create or replace function fencegate.planned_code_version(relation oid) returns bigint
+    language plpgsql immutable
+as $$
+begin
+    return fencegate.code_version(relation);
+end;
+$$;
+$file$;
+
 -- sql/rows/custom_setting_names.sql
 execute $file$
 -- Returns the custom settings, such as app.region, that the database's own SQL may read. Postgres cannot list
@@ -9965,12 +9992,14 @@ execute $file$
 -- The functions of this folder run with the rights of their caller.
 grant execute on function
     fencegate.claim_idempotency_key(bytea),
+    fencegate.code_version(oid),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.enter_batch(text[], text[], text[]),
     fencegate.has_definition(oid[], oid[], oid[], bigint),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
+    fencegate.planned_code_version(oid),
     fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
     fencegate.reset_session(boolean),

@@ -1,12 +1,14 @@
 -- The functions of this folder run with the rights of their caller.
 grant execute on function
     fencegate.claim_idempotency_key(bytea),
+    fencegate.code_version(oid),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.enter_batch(text[], text[], text[]),
     fencegate.has_definition(oid[], oid[], oid[], bigint),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
+    fencegate.planned_code_version(oid),
     fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
     fencegate.reset_session(boolean),

@@ -94,6 +94,57 @@ async fn policy_and_triggers_see_the_fence_of_each_operation() {
     }
 }
 
+/// Each request follows its migration at once, while the gateway's definition is still the plain one.
+#[tokio::test]
+async fn first_request_after_a_migration_has_its_settings() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    sql.must(&format!(
+        "{BILLING}; drop trigger count on invoice; drop trigger invoice on invoice"
+    ))
+    .await;
+    let program = Program::new();
+    let mut command = program.command(&SERVE);
+    command.args(["--store", &backend.url.replace("postgres@", "gateway@")]);
+    let (_process, client) = program.serve(command).await;
+    let token = client.acquire_for("tenant:7", "1h").await;
+    let policy = (
+        "alter table invoice enable row level security",
+        "alter table invoice disable row level security",
+    );
+    let trigger = (
+        "create trigger invoice after insert on invoice for each row execute function audit()",
+        "drop trigger invoice on invoice",
+    );
+    let default = (
+        "alter table invoice alter amount set default nullif(current_setting('app.tenant_id', true), '')::int",
+        "alter table invoice alter amount drop default",
+    );
+    sql.must(policy.1).await;
+    for ((migration, undo), request) in [
+        (policy, r#"GET $rows -> 200 | [{"amount": 10}]"#),
+        (policy, r#"GET $rows/7/1 -> 200 | {"amount": 10}"#),
+        (policy, "DELETE $rows/7/1 | token: $token -> 204"),
+        (trigger, r#"POST $rows | token: $token | {"id": 2} -> 201"#),
+        (trigger, r#"POST $rows | token: $token | [{"id": 3}] -> 201"#),
+        (default, r#"POST $rows | token: $token | {"id": 4} -> 201"#),
+    ] {
+        // An unknown column makes the gateway read the definition.
+        let refresh = format!(r#"POST tenant:7/tables/invoice | token: {token} | {{"unknown": 1}} -> 422"#);
+        client.exchange([], &refresh).await;
+        sql.must(migration).await;
+        let request = request
+            .replace("$rows", "tenant:7/tables/invoice")
+            .replace("$token", &token.to_string());
+        client.exchange([], &request).await;
+        sql.must(undo).await;
+    }
+    let rows = "select string_agg(concat(id, ':', amount), ' ' order by id) from invoice where tenant_id = 7";
+    assert_eq!(sql.text(rows).await, "2: 3: 4:7");
+    let audited = "select count(*)::text from audit where entry like '% tenant:7 7'";
+    assert_eq!(sql.text(audited).await, "2");
+}
+
 const REGIONS: &str = "create table region (id int primary key);
                        select fencegate.protect('region', fence_column => 'id', fence_prefix => 'region:')";
 

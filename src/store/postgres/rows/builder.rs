@@ -345,13 +345,15 @@ impl<'a> StatementBuilder<'a> {
     }
 
     /// Returns a condition that rejects the request if a column has another type than its casts assume. A
-    /// cast to the old type could round the value. Call it after the last cast.
+    /// cast to the old type could round the value. It also rejects the request if a plain table has got a
+    /// policy, which would hide its rows. Call it after the last cast.
     pub(super) fn require_cached_types(&self) -> String {
         let columns = self
             .cast_columns
             .iter()
             .map(|name| &self.scope.table.columns[*name]);
-        let conditions = all_of(columns.map(|column| &column.sql.has_cached_type));
+        let types = columns.map(|column| &column.sql.has_cached_type);
+        let conditions = all_of(types.chain(&self.scope.table.sql.has_no_policy));
         RequestRejection::AlteredTable.unless(&conditions, "")
     }
 

@@ -183,8 +183,8 @@ impl<'a> RowWriter<'a> {
             self.enter_condition(&mut sql.parameters),
             sql.require_cached_types(),
         );
-        let root = &request.scope.table.sql.require_cached_root;
-        let conditions = format_args!("{enter} and {types} and {root} and {respelled}");
+        let table = &request.scope.table.sql.require_cached_table;
+        let conditions = format_args!("{enter} and {types} and {table} and {respelled}");
         let texts = format_args!(
             "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end
                          from written t),

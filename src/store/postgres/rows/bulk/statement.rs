@@ -77,7 +77,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         };
         let mut checks = vec![
             self.sql.require_cached_types(),
-            self.table.sql.require_cached_root.clone(),
+            self.table.sql.require_cached_table.clone(),
         ];
         if self.bulk.operation.resolution != Some(Resolution::Ignore) {
             let count = self.sql.parameters.text(self.source.count.to_string());

@@ -2,16 +2,18 @@
 //! not for each request. As in all statements, `t` is a row.
 
 use crate::store::postgres::{
-    request::statement::{RequestRejection, constant},
+    request::statement::{RequestRejection, all_of, constant},
     rows::types::{TypeOid, Types},
 };
 
 #[derive(PartialEq)]
 pub(in crate::store::postgres::rows) struct TableFragments {
-    /// A condition that rejects the request if the table has just become a partition. Its new parent may be
-    /// served under another fence. Postgres evaluates the condition only when it plans the statement, and
-    /// plans again after `attach partition`.
-    pub require_cached_root: String,
+    /// A condition that rejects a write if the table has just become a partition, whose new parent may be
+    /// served under another fence. It also does so if a plain table has got new code. Postgres evaluates the
+    /// condition only when it plans the statement, and plans again after each change of the table.
+    pub require_cached_table: String,
+    /// The condition that no policy applies. `None` unless reads are plain.
+    pub has_no_policy: Option<String>,
     /// The texts of the key of `t`, separated by commas.
     pub key_texts: String,
 }
@@ -28,11 +30,19 @@ pub(in crate::store::postgres::rows) struct ColumnFragments {
     pub equals: String,
 }
 
+/// What a statement must confirm, because it runs without the caller's settings, and without a reset.
+pub(super) struct Plainness {
+    pub(super) of_reads: bool,
+    /// The result of `fencegate.code_version`.
+    pub(super) of_writes: Option<i64>,
+}
+
 impl TableFragments {
     /// `table` and the columns of `key` must be quoted for SQL.
     pub(super) fn new<'a>(
         table: &str,
         partition_root: Option<u32>,
+        plainness: &Plainness,
         key: impl Iterator<Item = &'a str>,
     ) -> Self {
         let name = constant(table);
@@ -40,11 +50,18 @@ impl TableFragments {
             Some(oid) => format!("pg_catalog.pg_partition_root({name}) = '{oid}'::regclass"),
             None => format!("pg_catalog.pg_partition_root({name}) is null"),
         };
+        let has_same_code = plainness
+            .of_writes
+            .map(|version| format!("fencegate.planned_code_version({name}::regclass) = {version}"));
+        let is_same = all_of([has_same_root].into_iter().chain(has_same_code));
         let key_texts: Vec<_> = key
             .map(|column| format!("fencegate.key_text(t.{column})"))
             .collect();
         Self {
-            require_cached_root: RequestRejection::AlteredTable.unless(&has_same_root, ""),
+            require_cached_table: RequestRejection::AlteredTable.unless(&is_same, ""),
+            has_no_policy: plainness
+                .of_reads
+                .then(|| format!("not pg_catalog.row_security_active({name}::regclass)")),
             key_texts: key_texts.join(", "),
         }
     }

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::{
     fingerprint::{DefinitionChecks, Fingerprint},
-    fragments::{ColumnFragments, TableFragments},
+    fragments::{ColumnFragments, Plainness, TableFragments},
     internal_object,
 };
 use crate::{
@@ -43,6 +43,7 @@ pub(super) struct RelationDescription {
     has_side_effects: bool,
     has_plain_reads: bool,
     has_plain_writes: bool,
+    code_version: i64,
     allows_batches: bool,
     blocking_rules: Vec<String>,
     has_children: bool,
@@ -199,9 +200,19 @@ impl TableDefinition {
         }
         let key_identifiers = key.iter().map(|name| relation.columns[name].identifier.as_str());
         let allows_batches = relation.allows_batches && relation.has_plain_writes && !relation.has_citus;
+        // Citus would send the checks to its workers, whose catalogs differ.
+        let plainness = Plainness {
+            of_reads: relation.has_plain_reads && !relation.has_citus,
+            of_writes: (relation.has_plain_writes && !relation.has_citus).then_some(relation.code_version),
+        };
         Ok(Self {
             batch_checks: allows_batches.then(|| fingerprint.checks()),
-            sql: TableFragments::new(&relation.identifier, relation.partition_root, key_identifiers),
+            sql: TableFragments::new(
+                &relation.identifier,
+                relation.partition_root,
+                &plainness,
+                key_identifiers,
+            ),
             identifier: relation.identifier,
             schema: relation.schema,
             may_select: relation.may_select,
