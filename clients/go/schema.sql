@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 112;
+    revision constant int := 113;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1415,7 +1415,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 112$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 113$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -9915,6 +9915,10 @@ grant execute on function fencegate.require_lease_privilege to public;
 
 -- Only the gateway calls these.
 grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;
+
+-- Otherwise a role that could dump the schema before this table was added would need a new grant. Its rows
+-- are of no use without their nonces.
+grant select on fencegate.job_delivery to public;
 $file$;
 
 -- sql/protections/grants.sql

@@ -16,3 +16,7 @@ grant execute on function fencegate.require_lease_privilege to public;
 
 -- Only the gateway calls these.
 grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;
+
+-- Otherwise a role that could dump the schema before this table was added would need a new grant. Its rows
+-- are of no use without their nonces.
+grant select on fencegate.job_delivery to public;
