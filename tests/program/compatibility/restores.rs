@@ -258,7 +258,7 @@ async fn privileges_are_reported_as_they_are_after_a_restore_without_them() {
     ] {
         assert!(report.contains(lack), "{report}");
     }
-    for grant in remedies(&report) {
+    for grant in remedies(&report).filter(|remedy| remedy.starts_with("grant ")) {
         session.must(grant).await;
     }
     terminal.run(&as_gateway);
