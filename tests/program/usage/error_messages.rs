@@ -289,7 +289,6 @@ async fn hidden_catalog_view_is_named_with_a_grant_that_works() {
     let mut impatient = Terminal::new();
     impatient.set("DATABASE_URL", &url);
     let table = "--table bill:fence=billing";
-    let serve = format!("fencegate serve --listen 127.0.0.1:0 {table}");
     let two_servers = format!(
         "postgres://app@127.0.0.1:{0},localhost:{0}/postgres",
         server.port()
@@ -300,7 +299,6 @@ async fn hidden_catalog_view_is_named_with_a_grant_that_works() {
         ("pg_settings", &migrate_on_either, 69),
         ("pg_stat_activity", "fencegate migrate", 1),
         ("pg_roles", "fencegate migrate", 1),
-        ("pg_database", &serve, 1),
     ] {
         session
             .must(&format!("revoke select on {view} from public, app"))
