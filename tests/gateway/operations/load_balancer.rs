@@ -159,7 +159,8 @@ async fn retry_of_a_proxy_gets_the_lease_of_its_first_attempt() {
         // Each request has a nonce of its own.
         let skip = client.lease("job", options).await.problem(409, "lock-held");
         assert_eq!(skip["skip_reason"], "running", "{proxy}");
-        client.release("job", &lease.token()).await.expect(204);
+        let release = client.release("job", &lease.token());
+        release.body(r#"{"exit_code": 0}"#.to_owned()).await.expect(204);
         process.terminate().await;
     }
 }
