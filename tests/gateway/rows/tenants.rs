@@ -135,7 +135,7 @@ async fn first_request_after_a_migration_has_its_settings() {
         sql.must(migration).await;
         let request = request
             .replace("$rows", "tenant:7/tables/invoice")
-            .replace("$token", &token.to_string());
+            .replace("$token", &token);
         client.exchange([], &request).await;
         sql.must(undo).await;
     }
