@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 113;
+    revision constant int := 114;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -413,9 +413,11 @@ as $$
         ('schema_objects', ''),
         ('server_run', ''),
         ('setup_warnings', ''),
+        ('share', 'slot,total,held,candidates'),
         ('shorten', 'content,max_length'),
         ('skip_reason', 'fence,scheduled_for,backfill'),
         ('slot_queue', 'slot'),
+        ('slots', 'prefix'),
         ('slow_protections', ''),
         ('statement_seed', ''),
         ('status_report', 'fence,max_fences'),
@@ -1415,7 +1417,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 113$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 114$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4619,6 +4621,69 @@ begin
             using errcode = 'invalid_parameter_value';
     end if;
 end;
+$$;
+$file$;
+
+-- sql/leases/share.sql
+execute $file$
+-- Advises a member of a group that shares `total` fences. The members are the holders of a semaphore's slots,
+-- and `slot` is the caller's, such as `billing.slot-2`.
+--
+-- `quota` is how many fences the caller should hold. The quotas add up to `total`, and differ by at most one.
+-- The oldest members get the larger ones, so that a join or an exit moves as few fences as possible. The
+-- quota is null while the slot is not held, or has not been renewed in time.
+--
+-- A member below its quota calls again, with the number of fences that it has in `held`, and the names of the
+-- others in `candidates`. `free` then has as many free candidates as the member lacks, if there are so many.
+--
+-- The function writes nothing, and its result is only advice. The leases decide who may write.
+create or replace function fencegate.share(
+    slot text, total int, held int default 0, candidates text[] default '{}', out quota int, out free text[]
+)
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+as $$
+declare
+    prefix text := substring(slot from '^(.+\.slot-)[1-9][0-9]*$');
+begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    elsif prefix is null then
+        raise exception 'slot must be the name of a slot, such as billing.slot-1, not %', quote_nullable(slot)
+            using errcode = 'invalid_parameter_value';
+    elsif (total >= 0 and held >= 0) is not true then
+        raise exception 'total and held must not be negative or null'
+            using errcode = 'invalid_parameter_value';
+    end if;
+    select (total + count(*) - min(m.place) filter (where m.name = slot)) / nullif(count(*), 0) into quota
+      from (select t.name, row_number() over (order by t.granted_at, t.name) as place
+              from fencegate.slots(prefix) t
+             -- After a restart of Postgres, fencegate.is_held alone would revive the dead members of etcd.
+             where fencegate.is_held(t) and t.expires_at > fencegate.clock()) m;
+    -- In random order, so that two members seldom ask for the same fence. Nor can a fence that only looks
+    -- free, such as one that etcdctl has locked, hide the others.
+    free := array(
+        select c.name
+          from (select n from unnest(candidates) n where n is not null group by n order by random()) c(name)
+          left join lateral (select fencegate.is_held(t) or fencegate.is_reserved(t, null) as is_taken
+                               from fencegate.current_token t
+                              where t.name = c.name collate "C" offset 0) f on true
+         where f.is_taken is not true
+         limit greatest(quota - held, 0));
+end;
+$$;
+$file$;
+
+-- sql/leases/slots.sql
+execute $file$
+-- Returns the rows of a semaphore's slots, given the common part of their names, such as `export.slot-`. It
+-- reads one range of the index.
+create or replace function fencegate.slots(prefix text) returns setof fencegate.current_token
+    language sql stable
+as $$
+    select * from fencegate.current_token t
+     where t.name > (prefix || '0') collate "C" and t.name < (prefix || ':') collate "C"
+       and substr(t.name, length(prefix) + 1) ~ '^[1-9][0-9]{0,3}$'
 $$;
 $file$;
 
@@ -9900,7 +9965,7 @@ execute $file$
 -- The functions of this folder that programs may call.
 grant execute on routine
     fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.take, fencegate.repeat_grant,
-    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release
+    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release, fencegate.share
 to public;
 
 -- Public functions and views call these with the program's own rights.

@@ -1,7 +1,7 @@
 -- The functions of this folder that programs may call.
 grant execute on routine
     fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.take, fencegate.repeat_grant,
-    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release
+    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release, fencegate.share
 to public;
 
 -- Public functions and views call these with the program's own rights.

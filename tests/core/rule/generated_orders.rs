@@ -23,6 +23,7 @@ const RENEWALS: &[&str] = &[
     "select fencegate.begin_run('FENCE', 'TOKEN', clock_timestamp())",
     "select fencegate.try_enter('FENCE', 'TOKEN')",
     "select fencegate.lease_ttl('FENCE'), fencegate.wake_key(gen_random_uuid())",
+    "select quota from fencegate.share('FENCE', 1, 0, '{NAME}')",
     "select fencegate.force_release('FENCE', -1)",
     "select number from fencegate.fence_state('FENCE')",
     "select count(*) from fencegate.fences where name = 'FENCE'",
