@@ -20,6 +20,9 @@ begin
     if coalesce(array_ndims(fences), 0) <> 1 or array_position(fences, null) is not null then
         raise exception 'fences is not a list of names' using errcode = 'invalid_parameter_value';
     end if;
+    if cardinality(fences) > 1 then
+        perform fencegate.require_fence_count(count(distinct f collate "C")::int) from unnest(fences) f;
+    end if;
     -- Also for a client that has to queue.
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     if once is not null then
