@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 114;
+    revision constant int := 116;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -386,6 +386,7 @@ as $$
         ('replace_tokens', 'fences,released,numbers,server_runs,generations,services,labels,nonces,ttls'),
         ('report_refusal', 'reason,fence,presented,current,relation'),
         ('require_durable_commit', ''),
+        ('require_fence_count', 'fences'),
         ('require_fence_name', 'name'),
         ('require_grants', ''),
         ('require_lease_privilege', ''),
@@ -1392,6 +1393,12 @@ $file$)
 update fencegate.waiter set nonce = left(encode(sha256(convert_to(nonce::text, 'UTF8')), 'hex'), 32)::uuid
  where ctid = any (array(select w.ctid from fencegate.waiter w for update skip locked));
 $file$)
+,(20270108000163, 'note slot requests',
+  '5e12b20da031cf4683f55e09d0d610fa66bc38bd2ea034f72432ae6aeca750931489252880026dfdaa0e12a9bc95bc20', $file$
+-- The fencegate.waiter_id of the request with which fencegate.acquire_slot has last granted this slot. A retry
+-- finds its slot by that, without computing a token for each of the others.
+alter table fencegate.current_token add column if not exists slot_request uuid;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1417,7 +1424,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 114$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 116$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -3894,6 +3901,9 @@ begin
     if coalesce(array_ndims(fences), 0) <> 1 or array_position(fences, null) is not null then
         raise exception 'fences is not a list of names' using errcode = 'invalid_parameter_value';
     end if;
+    if cardinality(fences) > 1 then
+        perform fencegate.require_fence_count(count(distinct f collate "C")::int) from unnest(fences) f;
+    end if;
     -- Also for a client that has to queue.
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     if once is not null then
@@ -3994,7 +4004,13 @@ as $$
 declare
     prefix text := name || '.slot-';
     queue text := fencegate.slot_queue(prefix);
+    request uuid := fencegate.waiter_id(nonce);
+    run text := fencegate.server_run();
+    now timestamptz;
     own int;
+    in_use int[];
+    reserved int[];
+    expired int[];
     free int[];
     lowest int;
     held_since timestamptz;
@@ -4010,20 +4026,26 @@ begin
             fencegate.require_ttl(ttl), fencegate.require_nonce(nonce);
     -- A request that is sent twice must not get two slots.
     perform pg_advisory_xact_lock(hashtextextended(queue || nonce, 7411));
+    now := clock_timestamp();
 
+    select min(s.n) filter (where s.is_own), max(s.granted_at), array_agg(s.n) filter (where s.has_holder),
+           array_agg(s.n) filter (where s.is_reserved),
+           array_agg(s.n) filter (where s.has_holder and not s.is_held and s.is_reserved is not true)
+      into own, held_since, in_use, reserved, expired
+      from (select substr(t.name, length(prefix) + 1)::int as n, t.granted_at,
+                   t.holder is not null as has_holder,
+                   -- The first condition is enough for nearly all slots, and costs far less.
+                   t.server_run = run and t.expires_at > now or fencegate.is_held(t) as is_held,
+                   t.once is not null and fencegate.is_reserved(t, null) as is_reserved,
+                   t.slot_request = request and fencegate.is_held(t)
+                       and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own
+              from fencegate.slots(prefix) t offset 0) s
+     where s.n <= slots;
     -- Released slots come first, since the holder of an expired one may only be slow. The others are in
     -- random order, so that a writer that cannot be disconnected does not block every call.
-    select min(s.n) filter (where s.is_own), min(s.n) filter (where s.is_free), max(s.granted_at),
-           array_agg(s.n order by case when s.holder is not null then random() end nulls first, s.n)
-               filter (where s.is_free)
-      into own, lowest, held_since, free
-      from (select n, c.holder, c.granted_at,
-                   fencegate.is_held(c.t)
-                       and fencegate.is_granted_to(c.t, fencegate.fence_nonce(nonce, c.name)) as is_own,
-                   (fencegate.is_held(c.t) or fencegate.is_reserved(c.t, null)) is not true as is_free
-              from generate_series(1, slots) n
-              left join lateral (select t, t.name, t.holder, t.granted_at from fencegate.current_token t
-                                  where t.name = (prefix || n) collate "C" offset 0) c on true) s;
+    free := array(select generate_series(1, slots) except select unnest(in_use || reserved) order by 1)
+            || array(select n from unnest(expired) n order by random());
+    lowest := (select min(n) from unnest(free) n);
     ahead := fencegate.waiters_ahead(queue, nonce, lowest);
 
     -- One free slot is left for each waiter ahead.
@@ -4036,6 +4058,7 @@ begin
                 raise exception using errcode = 'ZF007';
             end if;
             fence := prefix || slot;
+            update fencegate.current_token t set slot_request = request where t.name = fence collate "C";
             exit;
         exception
             when sqlstate 'ZF007' then
@@ -4541,6 +4564,33 @@ begin
         perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
     end if;
     return token;
+end;
+$$;
+$file$;
+
+-- sql/leases/require_fence_count.sql
+execute $file$
+-- Raises an error if one transaction could not enter so many fences. Each takes an entry of the server's lock
+-- table, so a larger lock could never write.
+--
+-- Postgres sizes that table by the settings below, and has room for about half as many entries again. The
+-- limit leaves some of those to other transactions. With the default settings, it is about 10,000.
+create or replace function fencegate.require_fence_count(fences int) returns void
+    language plpgsql stable
+as $$
+declare
+    processes int := current_setting('max_connections')::int + current_setting('max_wal_senders')::int
+        + current_setting('max_worker_processes')::int + current_setting('autovacuum_max_workers')::int
+        + current_setting('max_prepared_transactions')::int;
+    most bigint := floor(1.3 * processes * current_setting('max_locks_per_transaction')::int);
+begin
+    if fences > most then
+        raise exception 'a lock must not have more than % fences on this server, but this one has %',
+            most, fences
+            using errcode = 'program_limit_exceeded',
+                  detail = 'A write needs an entry of the lock table of Postgres for each fence.',
+                  hint = 'Lock fewer fences at a time, or raise max_locks_per_transaction.';
+    end if;
 end;
 $$;
 $file$;
@@ -9977,6 +10027,9 @@ to public;
 
 -- Only `fencegate doctor` calls this directly.
 grant execute on function fencegate.require_lease_privilege to public;
+
+-- Only the library for Rust calls this directly. It acquires the fences of a lock one at a time.
+grant execute on function fencegate.require_fence_count to public;
 
 -- Only the gateway calls these.
 grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;

@@ -9,7 +9,13 @@ as $$
 declare
     prefix text := name || '.slot-';
     queue text := fencegate.slot_queue(prefix);
+    request uuid := fencegate.waiter_id(nonce);
+    run text := fencegate.server_run();
+    now timestamptz;
     own int;
+    in_use int[];
+    reserved int[];
+    expired int[];
     free int[];
     lowest int;
     held_since timestamptz;
@@ -25,20 +31,26 @@ begin
             fencegate.require_ttl(ttl), fencegate.require_nonce(nonce);
     -- A request that is sent twice must not get two slots.
     perform pg_advisory_xact_lock(hashtextextended(queue || nonce, 7411));
+    now := clock_timestamp();
 
+    select min(s.n) filter (where s.is_own), max(s.granted_at), array_agg(s.n) filter (where s.has_holder),
+           array_agg(s.n) filter (where s.is_reserved),
+           array_agg(s.n) filter (where s.has_holder and not s.is_held and s.is_reserved is not true)
+      into own, held_since, in_use, reserved, expired
+      from (select substr(t.name, length(prefix) + 1)::int as n, t.granted_at,
+                   t.holder is not null as has_holder,
+                   -- The first condition is enough for nearly all slots, and costs far less.
+                   t.server_run = run and t.expires_at > now or fencegate.is_held(t) as is_held,
+                   t.once is not null and fencegate.is_reserved(t, null) as is_reserved,
+                   t.slot_request = request and fencegate.is_held(t)
+                       and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own
+              from fencegate.slots(prefix) t offset 0) s
+     where s.n <= slots;
     -- Released slots come first, since the holder of an expired one may only be slow. The others are in
     -- random order, so that a writer that cannot be disconnected does not block every call.
-    select min(s.n) filter (where s.is_own), min(s.n) filter (where s.is_free), max(s.granted_at),
-           array_agg(s.n order by case when s.holder is not null then random() end nulls first, s.n)
-               filter (where s.is_free)
-      into own, lowest, held_since, free
-      from (select n, c.holder, c.granted_at,
-                   fencegate.is_held(c.t)
-                       and fencegate.is_granted_to(c.t, fencegate.fence_nonce(nonce, c.name)) as is_own,
-                   (fencegate.is_held(c.t) or fencegate.is_reserved(c.t, null)) is not true as is_free
-              from generate_series(1, slots) n
-              left join lateral (select t, t.name, t.holder, t.granted_at from fencegate.current_token t
-                                  where t.name = (prefix || n) collate "C" offset 0) c on true) s;
+    free := array(select generate_series(1, slots) except select unnest(in_use || reserved) order by 1)
+            || array(select n from unnest(expired) n order by random());
+    lowest := (select min(n) from unnest(free) n);
     ahead := fencegate.waiters_ahead(queue, nonce, lowest);
 
     -- One free slot is left for each waiter ahead.
@@ -51,6 +63,7 @@ begin
                 raise exception using errcode = 'ZF007';
             end if;
             fence := prefix || slot;
+            update fencegate.current_token t set slot_request = request where t.name = fence collate "C";
             exit;
         exception
             when sqlstate 'ZF007' then
