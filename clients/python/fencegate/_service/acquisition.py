@@ -30,6 +30,8 @@ STOP_POLL_INTERVAL = 0.1
 
 # The leases that this process has acquired: by which service, and which thread or task has called it.
 _acquired: weakref.WeakKeyDictionary[Lease, tuple[LockService, object]] = weakref.WeakKeyDictionary()
+# The latest of them for each fence.
+_latest: weakref.WeakValueDictionary[str, Lease] = weakref.WeakValueDictionary()
 
 
 class Stopped(Exception):
@@ -67,6 +69,7 @@ class Acquisition:
             if not self.is_cancelled:
                 self._lease = lease
                 _acquired[lease] = self._service, self._caller
+                _latest.update(dict.fromkeys(tokens, lease))
                 return lease
         lease._release(unused=True)
         raise self.lock_held()
@@ -192,8 +195,7 @@ class Acquisition:
                 logger.warning("the wait for the lock %r may never end: %s", lease.name, cause)
 
     def _own_lease(self) -> Lease | None:
-        acquired = (reference() for reference in _acquired.keyrefs())
-        own = (lease for lease in acquired if lease and _acquired[lease][1] == self._caller)
+        own = (lease for lease in map(_latest.get, self.fences) if lease and _acquired[lease][1] == self._caller)
         with suppress(Exception):  # Comparing two databases takes a request.
             return next(filter(self._is_in_the_way, (*self._context, *own)), None)
         return None
