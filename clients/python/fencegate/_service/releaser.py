@@ -11,11 +11,12 @@ A lease is not renewed while its release is postponed. When it expires, a rival 
 from __future__ import annotations
 
 import atexit
+import itertools
 import sys
 import threading
 import time
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -116,16 +117,31 @@ class Releaser:
                 )
             time.sleep(0.05)
 
-    def release_all(self, held: Sequence[OwnGrant], end: float) -> None:
+    def release_all(self, service: LockService, end: float) -> None:
         """Releases the postponed and the held leases, and disconnects their transactions."""
-        has_crashed = hasattr(sys, "last_value")
-        failures = {grant: has_crashed or grant.is_job for grant in held if grant.state is State.HELD}
+        renewer, has_crashed = service.renewer.get(), hasattr(sys, "last_value")
+        held = (grant for grant in renewer.grants() if grant.state is State.HELD)
+        failures = {grant: has_crashed or grant.is_job for grant in held}
         failures |= {grant: postponed.failed for grant, postponed in self._postponed.copy().items()}
-        for grant, failed in failures.items():
-            if clock() < end:
-                grant.service.renewer.get().remove(grant)
-                self._finish(grant)
-                grant.service.release(grant, failed=failed, at_exit=True)
+        remaining, cause = len(failures), f"the exit waits for only {EXIT_TIMEOUT:g} seconds"
+        try:
+            for batch in _batches(failures, service.release_batch_size):
+                if clock() >= end:
+                    break
+                for grant in batch:
+                    renewer.remove(grant)
+                    self._finish(grant)
+                service.release_at_exit(batch, failed=failures[batch[0]])
+                remaining -= len(batch)
+        except Exception as error:
+            cause = message(error)
+        if remaining:
+            logger.warning(
+                "could not release the locks at the exit, they end with their ttl (%d of %d): %s",
+                remaining,
+                len(failures),
+                cause,
+            )
 
     def _release_now(self, grant: OwnGrant, failed: bool, unused: bool) -> bool:
         try:
@@ -197,12 +213,25 @@ class Releaser:
             return postponed.usage is not None
 
 
-def open_transaction(grant: OwnGrant) -> OpenTransaction:
+def _batches(failures: Mapping[OwnGrant, bool], size: int) -> Iterator[Sequence[OwnGrant]]:
+    """A lease with an open transaction comes last, and alone: its release takes half a second."""
+    in_use = {grant for grant in failures if _transactions(grant).is_any_open()}
+    for failed in (False, True):
+        idle = (grant for grant in failures if failures[grant] == failed and grant not in in_use)
+        yield from itertools.batched(idle, size, strict=False)
+    yield from ([grant] for grant in in_use)
+
+
+def _transactions(grant: OwnGrant) -> OpenTransactions:
     lease = grant.owner and grant.owner()
+    return lease._open_transactions() if isinstance(lease, Lease) else OpenTransactions()
+
+
+def open_transaction(grant: OwnGrant) -> OpenTransaction:
     return explain_open_write(
         f'commit before you release the lock "{grant.name}": a transaction that has written under it '
         f"is still open{framework_remedy()}",
-        lease._open_transactions() if isinstance(lease, Lease) else OpenTransactions(),
+        _transactions(grant),
     )
 
 
@@ -217,7 +246,7 @@ def _usage(grant: OwnGrant) -> Usage:
     return grant.store.usage(grant.tokens) if grant.store else Usage.NONE
 
 
-def release_at_exit(service: LockService) -> None:
+def register_for_exit(service: LockService) -> None:
     _services.add(service)
 
 
@@ -235,10 +264,5 @@ def _release_all() -> None:
 
 def _release_remaining(end: float) -> None:
     for service in list(_services):
-        try:
-            # A forked process has a renewer and a releaser of its own, without the leases of its parent.
-            service.releaser.get().release_all(service.renewer.get().grants(), end)
-        except Exception as error:
-            logger.warning(
-                "could not release the locks at the exit, they end with their ttl: %s", message(error)
-            )
+        # A forked process has a renewer and a releaser of its own, without the leases of its parent.
+        service.releaser.get().release_all(service, end)

@@ -16,7 +16,7 @@ from .._lease.row_request import RowRequest, RowResponse
 from .._threads import PerProcess, clock
 from .database import Database
 from .holder import Holder
-from .releaser import Releaser, release_at_exit
+from .releaser import Releaser, register_for_exit
 from .renewer import Renewer
 
 if TYPE_CHECKING:
@@ -75,6 +75,8 @@ class OwnGrant(Grant):
         self.owner: weakref.ref[object] | None = None
         # One release at a time, by the caller or in the background.
         self.releasing = threading.Lock()
+        # For each batch of its fences that Postgres has released: whether the lease was still held.
+        self.released_batches: list[bool] = []
 
     @property
     def name(self) -> str:
@@ -136,6 +138,8 @@ class AdoptedGrant(Grant):
 class LockService(ABC):
     # Whether a release ends the open transactions under the lease, in place of failing.
     disconnects_writers = False
+    # How many fences one request releases.
+    release_batch_size = 1
 
     def __init__(self, database: Database | None) -> None:
         self.database = database
@@ -146,7 +150,7 @@ class LockService(ABC):
         # When a release or a request for rows has last failed because of its connection.
         self.failed_at = -math.inf
         self.pending_undos = threading.Semaphore(MAX_PENDING_UNDOS)
-        release_at_exit(self)
+        register_for_exit(self)
 
     def has_failed_since(self, time: float) -> bool:
         """Whether the client or the guard has seen a connection fail."""
@@ -195,6 +199,11 @@ class LockService(ABC):
 
         While a guarded transaction is open, Postgres raises 55006. A gateway, or the exit, disconnects it.
         """
+
+    def release_at_exit(self, grants: Sequence[OwnGrant], *, failed: bool) -> None:
+        """Releases up to `release_batch_size` leases, and disconnects their transactions."""
+        for grant in grants:
+            self.release(grant, failed=failed, at_exit=True)
 
     def request_rows(self, lease: Lease, request: RowRequest) -> RowResponse:
         return without_gateway(lease, request)
