@@ -16,6 +16,8 @@ from typing import Any, cast
 
 # How long a background thread stays without work.
 IDLE_THREAD_TIMEOUT = 3.0
+# After this time, a thread of a pool that could not get ready tries again.
+UNREADY_PAUSE = 0.1
 
 # It runs while the machine sleeps, and cannot be set. On macOS that is CLOCK_MONOTONIC.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
@@ -126,11 +128,17 @@ class WorkerPool:
     """Runs tasks side by side, each in a Worker. It adds a thread when all are busy, up to the limit.
 
     The threads stay for as long as `is_needed` says so, because each may keep a connection. Each thread
-    calls `on_end` to close its own.
+    calls `on_end` to close its own. It takes a task only if `get_ready` returns true.
     """
 
-    def __init__(self, limit: int, is_needed: Callable[[], object], on_end: Callable[[], None]) -> None:
-        self._is_needed = is_needed
+    def __init__(
+        self,
+        limit: int,
+        is_needed: Callable[[], object],
+        on_end: Callable[[], None],
+        get_ready: Callable[[], bool],
+    ) -> None:
+        self._is_needed, self._get_ready = is_needed, get_ready
         self._queue: deque[Callable[[], None]] = deque()
         self._unfinished: set[Callable[[], None]] = set()
         self._workers = [Worker(self._step, lambda: self._queue, on_end) for _ in range(limit)]
@@ -143,9 +151,12 @@ class WorkerPool:
                 worker.start()
                 worker.wake()
         except RuntimeError:  # No thread can start.
-            self._step()
+            self._run_next()
 
     def _step(self) -> float | None:
+        return UNREADY_PAUSE if self._queue and not self._get_ready() else self._run_next()
+
+    def _run_next(self) -> float | None:
         try:
             task = self._queue.popleft()
         except IndexError:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from .._drivers import Secret
 from .._lease.errors import Error, GatewayError, GatewayUnavailable, NoAnswer, NotSent
-from .._threads import clock
+from .._threads import clock, native_lock
 from .credential import Credential
 
 CONNECT_TIMEOUT = 5.0
@@ -144,6 +144,7 @@ class Transport:
         # When a request was last sent, and no response told whether it was executed.
         self.unanswered_at = -math.inf
         self._place = 0
+        self._handshakes = [native_lock() for _ in addresses]
         # With the address and the owner of each, from the oldest to the newest.
         self._idle: dict[http.client.HTTPConnection, tuple[Address, int]] = {}
 
@@ -194,6 +195,27 @@ class Transport:
             if answer.headers.get("connection") == "close":
                 self.close()
         return answer
+
+    def connect_in_turn(self, timeout: float) -> bool:
+        """Opens a connection for the caller's next request. Returns false while another thread opens one.
+
+        Many TLS handshakes at once would slow a gateway down until they all time out, again and again.
+        """
+        place = self._place
+        address, handshake = self._addresses[place], self._handshakes[place]
+        connection = self._reuse(address)
+        if not connection:
+            if not handshake.acquire(False):
+                return False
+            try:
+                connection = self._connect(address, timeout)
+            except OSError:  # The request tries the next gateway, and reports its own error.
+                self._move_on(place)
+                return True
+            finally:
+                handshake.release()
+        self._idle[connection] = address, self._owner()
+        return True
 
     def close(self) -> None:
         self._close_idle(list(self._idle))

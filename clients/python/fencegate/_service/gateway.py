@@ -251,6 +251,9 @@ class Gateway(LockService):
             for fence, token in zip(grant.fences, grant.tokens, strict=True)
         ]
 
+    def prepare_renewal_thread(self, timeout: float) -> bool:
+        return self._renewals.get().connect_in_turn(timeout)
+
     def end_renewal_thread(self) -> None:
         self._renewals.get().close_own()
 

@@ -31,7 +31,9 @@ class Renewer:
         self._service = service
         self._due: dict[OwnGrant, float] = {}
         self._worker = Worker(self._step, lambda: self._due)
-        self._pool = WorkerPool(MAX_CONCURRENT_RENEWALS, lambda: self._due, self._end_thread)
+        self._pool = WorkerPool(MAX_CONCURRENT_RENEWALS, lambda: self._due, self._end_thread, self._get_ready)
+        # The `renewal_timeout` of the latest round.
+        self._timeout = 1.0
         # Those whose deadline has passed without a renewal. The log says so once.
         self._overdue: weakref.WeakSet[OwnGrant] = weakref.WeakSet()
         self._next_poll = clock() + takeovers.POLL_INTERVAL
@@ -80,7 +82,7 @@ class Renewer:
         # Those that are due soon join the batch.
         soon = [grant for grant, due in schedule.items() if due <= now + min(grant.ttl / 25, 1)]
         grants = sorted(filter(self._is_wanted, soon), key=schedule.__getitem__)
-        timeout = renewal_timeout(schedule)
+        timeout = self._timeout = renewal_timeout(schedule)
         rest = self._renew_batch(grants, timeout)
         end = clock() + MAX_PAUSE
         for grant in rest:
@@ -120,6 +122,9 @@ class Renewer:
             self._failed([grant], errors[0])
         else:
             self._renewed(grant, Term.shortest([result for result in results if isinstance(result, Term)]))
+
+    def _get_ready(self) -> bool:
+        return self._service.prepare_renewal_thread(self._timeout)
 
     def _end_thread(self) -> None:
         with suppress(ReferenceError):  # The program has dropped the client, and so its connections.

@@ -188,6 +188,10 @@ class LockService(ABC):
         """The requests of one renewal, if they may run beside all others. They take the place of `renew`."""
         return []
 
+    def prepare_renewal_thread(self, timeout: float) -> bool:
+        """Returns false if this thread should leave `concurrent_renewals` to the others for now."""
+        return True
+
     def end_renewal_thread(self) -> None:
         """Closes the connections that this thread has kept for `concurrent_renewals`."""
 
