@@ -3,14 +3,17 @@
 import asyncio
 import re
 import socket
+import ssl
 import subprocess
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
 
 import psycopg
 import pytest
@@ -126,6 +129,26 @@ def test_many_leases_outlast_slow_renewals(gateways: Variables, fence: str) -> N
         with network.delaying(2.5):
             wait_for_renewal(leases)
         assert all(pool.map(fencegate.Lease.release, leases))
+
+
+def test_renewals_need_one_handshake_at_a_time(gateways: Variables, fence: str) -> None:
+    running, counts = set[int](), list[int]()
+
+    class SlowContext(ssl.SSLContext):
+        def wrap_socket(self, *arguments: Any, **options: Any) -> ssl.SSLSocket:
+            running.add(threading.get_ident())
+            counts.append(len(running))
+            time.sleep(0.2)
+            connected = super().wrap_socket(*arguments, **options)
+            running.remove(threading.get_ident())
+            return connected
+
+    context = SlowContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(gateways["GATEWAY_CA"])
+    locks = Client(gateway=gateways["secure"], api_key=gateways["key for leases"], ssl=context)
+    with locks.lock(*(f"{fence}:{number}" for number in range(20)), ttl=12) as lease:
+        wait_for_renewal([lease])
+        assert len(counts) > 1 and max(counts) == 1
 
 
 def test_renewal_that_hangs_holds_up_no_other(gateways: Variables, fence: str) -> None:
