@@ -22,9 +22,12 @@ class Watch:
         else:
             self._look_later()
 
+    def stop(self) -> None:
+        self._timer.cancel()
+
     def end(self) -> bool:
         """Returns whether the task was cancelled for this reason, and for no other."""
-        self._timer.cancel()
+        self.stop()
         if not self._task or not self._has_cancelled:
             return False
         return self._task.uncancel() <= self._earlier_cancellations

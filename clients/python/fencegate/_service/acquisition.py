@@ -195,7 +195,8 @@ class Acquisition:
                 logger.warning("the wait for the lock %r may never end: %s", lease.name, cause)
 
     def _own_lease(self) -> Lease | None:
-        own = (lease for lease in map(_latest.get, self.fences) if lease and _acquired[lease][1] == self._caller)
+        latest = filter(None, map(_latest.get, self.fences))
+        own = (lease for lease in latest if _acquired[lease][1] == self._caller)
         with suppress(Exception):  # Comparing two databases takes a request.
             return next(filter(self._is_in_the_way, (*self._context, *own)), None)
         return None

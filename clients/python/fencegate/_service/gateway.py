@@ -6,7 +6,7 @@ import re
 import secrets
 import time
 import urllib.parse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from ssl import SSLContext
 
@@ -25,7 +25,7 @@ from .database import Database
 from .holder import Holder, holder_in_status
 from .renewer import MAX_CONCURRENT_RENEWALS, renewal_timeout
 from .rows import LEASE_IS_OVER, NEEDS_RENEWAL, RowExchange
-from .service import LONGEST_SILENCE, LockService, OwnGrant
+from .service import LONGEST_SILENCE, Advice, LockService, OwnGrant
 
 # Of one request. Many proxies give up after a minute.
 MAX_WAIT = 50.0
@@ -102,6 +102,10 @@ class Gateway(LockService):
     def holder(self, fence: str) -> Holder | None:
         return self._retry(lambda: self._request_holder(fence))
 
+    def share(self, slot: str, total: int, held: int, candidates: Collection[str]) -> Advice:
+        body = {"total": total, "held": held, "candidates": list(candidates)}
+        return self._retry(lambda: self._request_advice(slot, body))
+
     def is_current(self, fence: str, token: str) -> bool:
         if self.database:
             return self.database.is_current(fence, token)
@@ -131,6 +135,12 @@ class Gateway(LockService):
         if answer.status != 200:
             raise answer.error()
         return holder_in_status(answer.body)
+
+    def _request_advice(self, slot: str, body: Mapping[str, object]) -> Advice:
+        answer = self._requests.get().request("POST", fence_path(slot, "share"), REQUEST_TIMEOUT, body=body)
+        if answer.status != 200:
+            raise answer.error()
+        return Advice(answer.body["quota"], answer.body["free"])
 
     def request_rows(self, lease: Lease, request: RowRequest) -> RowResponse:
         try:

@@ -6,7 +6,7 @@ import math
 import threading
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._connection.connection import REQUEST_TIMEOUT
@@ -54,6 +54,13 @@ class Options(NamedTuple):
     @property
     def is_job(self) -> bool:
         return self.once is not None or self.once_for is not None
+
+
+class Advice(NamedTuple):
+    """What fencegate.share tells a member of a group."""
+
+    quota: int | None
+    free: Sequence[str]
 
 
 class OwnGrant(Grant):
@@ -167,6 +174,10 @@ class LockService(ABC):
     @abstractmethod
     def holder(self, fence: str) -> Holder | None:
         """Returns None if the fence is not held."""
+
+    @abstractmethod
+    def share(self, slot: str, total: int, held: int, candidates: Collection[str]) -> Advice:
+        """Calls fencegate.share."""
 
     @abstractmethod
     def is_current(self, fence: str, token: str) -> bool:
