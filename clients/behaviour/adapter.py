@@ -32,6 +32,10 @@ lease: fencegate.Lease
 open_connection: psycopg.Connection[Any]
 arrivals: list[Future[None]] = []
 resigning = threading.Event()
+unsharing = threading.Event()
+shared_names: tuple[str, ...] = ()
+owners: set[fencegate.Lease] = set()
+share_ending = ""
 work_state, last_error = "stopped", ""
 
 
@@ -395,9 +399,65 @@ def work() -> str:
     return work_state
 
 
+def names(*fences: str) -> str:
+    global shared_names
+    shared_names = fences
+    return "set"
+
+
+def read_names() -> tuple[str, ...]:
+    if shared_names == ("fail",):
+        raise WorkFailed
+    return shared_names
+
+
+def step(own: fencegate.Lease) -> None:
+    with psycopg.connect(URL) as connection:
+        own.enter(connection)
+        connection.execute("update behaviour set value = value + 1 where fence = %s", [own.name])
+
+
+def share(ttl: str, group: str, kind: str) -> str:
+    def job(own: fencegate.Lease) -> None:
+        if kind == "fails" and own.name == shared_names[0]:
+            raise WorkFailed
+        owners.add(own)
+        try:
+            while kind == "deaf":
+                step(own)
+                time.sleep(0.1)
+            if kind != "returns":
+                own.wait()
+            step(own)
+        finally:
+            owners.remove(own)
+
+    def take_part() -> None:
+        global share_ending
+        try:
+            locks.share(group, read_names, job, ttl=seconds(ttl), stop=unsharing)
+        except Exception:
+            share_ending = "failed"
+            raise
+        share_ending = "ended"
+
+    threading.Thread(target=take_part, daemon=True).start()
+    return "started"
+
+
+def owned() -> str:
+    return share_ending or str(len(owners))
+
+
+def unshare() -> str:
+    unsharing.set()
+    return "stopping"
+
+
 COMMANDS: list[Callable[..., str]] = [
     *(lock, nest, crowd, gather, holder, why, take, signal_, token, adopt),
     *(write, begin, commit, guarded, release, once, once_for, lead, resign, work),
+    *(names, share, owned, unshare),
 ]
 
 signal.signal(signal.SIGUSR2, interrupt)

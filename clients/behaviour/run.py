@@ -89,6 +89,19 @@ takes it from POOL_SIZE, if that is set. Times are in milliseconds.
                              The work lets the language's error for a cancellation pass
     work                     tells whether that work is `running` or has `stopped`, or `lead` has `ended`
 
+Only a client with `share` needs the following commands, which sharing.txt uses.
+
+    names FENCE...           sets what the function of `share` returns: `set`. After `names fail`, it fails
+    share TTL GROUP WORK     calls `share` in the background, with that function: `started`. A step of the
+                             work adds 1 to the value of its fence, under its lease. The work
+                               waits:   waits until it is told to stop, does one step, and returns
+                               fails:   as `waits`, but fails at once for the first of the names
+                               returns: does one step, and returns
+                               deaf:    does a step every 100 ms, and ends only with its first error
+    owned                    tells how many calls of that work are running, or that `share` has `ended`, or
+                             has `failed`
+    unshare                  asks `share` to stop, and does not wait for that: `stopping`
+
 After any other error the answer is `error` and its message. The test then repeats a `write`, as a program
 would.
 """
@@ -121,6 +134,11 @@ CLIENTS = {
 # These run only the situations of outcomes.txt.
 JOB_ADAPTERS = {name: [sys.executable, str(FOLDER / "job_adapter.py"), name] for name in ("cli", "http")}
 OUTCOMES = FOLDER / "outcomes.txt"
+SHARING = FOLDER / "sharing.txt"
+# The clients that have `share`.
+SHARING_CLIENTS = [
+    "python",
+]
 TABLES = [OUTCOMES, FOLDER / "situations.txt", FOLDER / "guards.txt"]
 if "GATEWAY_URL" not in os.environ:  # Otherwise the client's own connections carry no acquisitions.
     TABLES.insert(0, FOLDER / "connections.txt")
@@ -169,6 +187,14 @@ def situations(table: Path) -> list[list[str]]:
     return [lines for lines in paragraphs if lines]
 
 
+def tables_of(client: str, chosen: Path | None) -> list[Path]:
+    if client in JOB_ADAPTERS:
+        return [OUTCOMES]
+    if chosen:
+        return [chosen]
+    return [*TABLES, SHARING] if client in SHARING_CLIENTS else TABLES
+
+
 def applies_to(client: str, steps: list[str]) -> bool:
     lists = [step.removeprefix(EXCEPTION).partition(":")[0] for step in steps if step.startswith(EXCEPTION)]
     excepted = {name for names in lists for name in names.split(", ")}
@@ -213,11 +239,10 @@ def main() -> int:
         sys.exit(parser.format_help())
     names, known = options.clients or [*JOB_ADAPTERS, *ADAPTERS], CLIENTS | JOB_ADAPTERS
     adapters = {name: known[name] for name in names} if set(names) <= set(known) else {names[0]: names}
-    tables = [options.table] if options.table else TABLES
     tests = [
         test
         for client, adapter in adapters.items()
-        for table in ([OUTCOMES] if client in JOB_ADAPTERS else tables)
+        for table in tables_of(client, options.table)
         for title, *steps in situations(table)
         for test in tests_of(client, adapter, title, steps)
         if options.only in test.title and applies_to(client, steps)

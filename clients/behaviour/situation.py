@@ -164,6 +164,12 @@ class Situation:
                 history = f"fencegate.history where fence = {self.name(fence)}"
                 query = f"select string_agg(outcome, ', ') from {history}"
                 eventually(lambda: self.sql(query) or ("released" if self.via == "lead" else ""), "released")
+            case [group, "members"]:
+                slots = f"fencegate.fences where held and name like {self.name(f'{group}.slot-%')}"
+                eventually(lambda: self.sql(f"select count(*) from {slots}"), expected)
+            case ["steps"]:
+                rows = f"behaviour where fence like {self.name('%')}"
+                eventually(lambda: self.sql(f"select sum(value) from {rows}"), expected)
             case [fence, "refusals"]:
                 query = f"select sum(count) from fencegate.rejections where fence = {self.name(fence)}"
                 eventually(lambda: self.sql(query) or "0", expected)
@@ -181,7 +187,7 @@ class Situation:
                 ports, port = self.process(who).network.connections, urlsplit(self.database).port
                 before = [connection for connection in list(ports) if ports.get(connection) == port]
                 eventually(lambda: f"{sum(connection in ports for connection in before)} open", "0 open")
-            case [who, "work" | "signal" as question]:
+            case [who, "work" | "signal" | "owned" as question]:
                 eventually(lambda: self.process(who).ask(question), expected)
             case _:
                 return False
@@ -362,7 +368,7 @@ class Situation:
         what, *rest = [word for word in words if "=" not in word]
         options = dict(word.split("=") for word in words if "=" in word)
         ttl = options.pop("ttl", "60000")
-        if what in ("lock", "take", "lead", "once", "once_for"):
+        if what in ("lock", "take", "lead", "once", "once_for", "share"):
             if not process.fence and int(ttl) <= SHORT_TTL_MS and self.client not in ("cli", "http"):
                 self.warm_up(process)
             process.fence = rest[0]
@@ -370,8 +376,10 @@ class Situation:
             case "lock" | "take" | "nest":
                 wait, fences = options.pop("wait", "30000"), [self.prefix + fence for fence in rest]
                 return " ".join([what, ttl, wait, *fences, *map("=".join, options.items())])
-            case "lead":
+            case "lead" | "share":
                 return " ".join([what, ttl, self.prefix + rest[0], *rest[1:]])
+            case "names" if rest != ["fail"]:
+                return " ".join([what, *(self.prefix + fence for fence in rest)])
             case "once_for":
                 scheduled, ending = options.pop("time", DAY), options.pop("then", "return")
                 job = [ttl, scheduled, self.prefix + rest[0], rest[1], ending]
