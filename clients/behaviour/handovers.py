@@ -24,10 +24,7 @@ def measure(adapter: list[str], clients: int, handovers: int) -> tuple[list[floa
 
     Each process wants the lock again at once, and works for HOLD seconds while it has it.
     """
-    processes = [
-        subprocess.Popen(adapter, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
-        for _ in range(clients)
-    ]
+    processes = [subprocess.Popen(adapter, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) for _ in range(clients)]
     lock = f"lock 30000 600000 handovers-{time.monotonic_ns()}\n"
     wanted: dict[int, float] = {}  # Not known for the first time, when the processes start.
     gaps, waits, released = [], [], time.monotonic()
@@ -35,9 +32,7 @@ def measure(adapter: list[str], clients: int, handovers: int) -> tuple[list[floa
         for process in processes:
             process.stdin.write(lock)
         while len(gaps) < handovers:
-            for output in select.select([process.stdout for process in processes], [], [], TIMEOUT)[
-                0
-            ] or sys.exit("no client answers"):
+            for output in select.select([process.stdout for process in processes], [], [], TIMEOUT)[0] or sys.exit("no client answers"):
                 process = next(process for process in processes if process.stdout is output)
                 answer, now = output.readline().strip(), time.monotonic()
                 if answer == "held":
@@ -61,10 +56,6 @@ def measure(adapter: list[str], clients: int, handovers: int) -> tuple[list[floa
 
 for name in sys.argv[1:] or ADAPTERS:
     gaps, _ = measure(CLIENTS[name], clients=10, handovers=100)
-    print(
-        f"{name}: of ten waiters, the next one has it {statistics.median(gaps):.0f} ms after its release, at most {max(gaps):.0f} ms"
-    )
+    print(f"{name}: of ten waiters, the next one has it {statistics.median(gaps):.0f} ms after its release, at most {max(gaps):.0f} ms")
     _, waits = measure(CLIENTS[name], clients=2, handovers=100)
-    print(
-        f"{name}: of two that always want it, each waits for {statistics.median(waits):.0f} ms, at most {max(waits):.0f} ms"
-    )
+    print(f"{name}: of two that always want it, each waits for {statistics.median(waits):.0f} ms, at most {max(waits):.0f} ms")
