@@ -21,6 +21,8 @@ from .credential import Credential
 
 CONNECT_TIMEOUT = 5.0
 MAX_IDLE_CONNECTIONS = 4
+# The pause after the handshake of a renewal is so many times as long as that handshake.
+HANDSHAKE_PAUSE_FACTOR, MAX_HANDSHAKE_PAUSE = 4, 1.0
 # What a proxy responds if the gateway does not. From 520 on, they are Cloudflare's.
 PROXY_STATUSES = (502, 503, 504, 520, 521, 522, 523, 524)
 
@@ -144,7 +146,9 @@ class Transport:
         # When a request was last sent, and no response told whether it was executed.
         self.unanswered_at = -math.inf
         self._place = 0
+        # For each gateway: the turn of `connect_in_turn`, and when the pause after the last one ends.
         self._handshakes = [native_lock() for _ in addresses]
+        self._next_handshake = [-math.inf for _ in addresses]
         # With the address and the owner of each, from the oldest to the newest.
         self._idle: dict[http.client.HTTPConnection, tuple[Address, int]] = {}
 
@@ -197,18 +201,22 @@ class Transport:
         return answer
 
     def connect_in_turn(self, timeout: float) -> bool:
-        """Opens a connection for the caller's next request. Returns false while another thread opens one.
+        """Opens a connection for the caller's next request. Returns false if it is not the caller's turn.
 
-        Many TLS handshakes at once would slow a gateway down until they all time out, again and again.
+        Many TLS handshakes would slow a gateway down until all requests time out, again and again. So there
+        is one at a time, and a slow one is followed by a longer pause.
         """
         place = self._place
         address, handshake = self._addresses[place], self._handshakes[place]
         connection = self._reuse(address)
         if not connection:
-            if not handshake.acquire(False):
+            began = clock()
+            if began < self._next_handshake[place] or not handshake.acquire(False):
                 return False
             try:
                 connection = self._connect(address, timeout)
+                pause = min(HANDSHAKE_PAUSE_FACTOR * (clock() - began), MAX_HANDSHAKE_PAUSE)
+                self._next_handshake[place] = clock() + pause
             except OSError:  # The request tries the next gateway, and reports its own error.
                 self._move_on(place)
                 return True
