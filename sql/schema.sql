@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 116;
+    revision constant int := 117;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1424,7 +1424,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 116$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 117$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4037,7 +4037,8 @@ begin
                    -- The first condition is enough for nearly all slots, and costs far less.
                    t.server_run = run and t.expires_at > now or fencegate.is_held(t) as is_held,
                    t.once is not null and fencegate.is_reserved(t, null) as is_reserved,
-                   t.slot_request = request and fencegate.is_held(t)
+                   -- Not `=`: after a null, Postgres would still compute the hashes.
+                   t.slot_request is not distinct from request and fencegate.is_held(t)
                        and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own
               from fencegate.slots(prefix) t offset 0) s
      where s.n <= slots;

@@ -42,7 +42,8 @@ begin
                    -- The first condition is enough for nearly all slots, and costs far less.
                    t.server_run = run and t.expires_at > now or fencegate.is_held(t) as is_held,
                    t.once is not null and fencegate.is_reserved(t, null) as is_reserved,
-                   t.slot_request = request and fencegate.is_held(t)
+                   -- Not `=`: after a null, Postgres would still compute the hashes.
+                   t.slot_request is not distinct from request and fencegate.is_held(t)
                        and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own
               from fencegate.slots(prefix) t offset 0) s
      where s.n <= slots;
