@@ -18,6 +18,9 @@ const (
 	releasePause = 200 * time.Millisecond
 	// maxReadingTime is how long a transaction that has only read puts off the release.
 	maxReadingTime = 30 * time.Second
+	// releaseBatchSize is how many fences one request releases. Each takes up to two entries of the server's
+	// lock table.
+	releaseBatchSize = 100
 	// objectInUse is the SQLSTATE of a release that has found an open transaction under the token.
 	objectInUse = "55006"
 
@@ -130,12 +133,17 @@ func releaseCall(outcome lease.Outcome, endWriters bool) string {
 }
 
 func (r *releaser) send(ctx context.Context, l *lease.Lease, condition string) error {
-	sql, args := l.Tokens().Query(condition)
-	row, err := r.service.pool.QueryOnce(ctx, connection.RequestTimeout, sql, args...)
-	l.Observe(err)
-	if err != nil {
-		return fmt.Errorf("fencegate: releasing the lock %q: %w", l.Name(), err)
-	} else if row[0] != "true" {
+	wasHeld := true
+	for batch := range slices.Chunk(l.Tokens(), releaseBatchSize) {
+		sql, args := batch.Query(condition)
+		row, err := r.service.pool.QueryOnce(ctx, connection.RequestTimeout, sql, args...)
+		l.Observe(err)
+		if err != nil {
+			return fmt.Errorf("fencegate: releasing the lock %q: %w", l.Name(), err)
+		}
+		wasHeld = wasHeld && row[0] == "true"
+	}
+	if !wasHeld {
 		return fmt.Errorf("%w: the lock %q was taken away before its release, or Postgres has failed over",
 			lease.ErrLost, l.Name())
 	}
