@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 117;
+    revision constant int := 118;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -382,6 +382,7 @@ as $$
         ('renew_protections', 'timeout'),
         ('reopen', 'fence,scheduled_for'),
         ('repeat_grant', 'fence,nonce'),
+        ('repeat_slot_grant', 'name,nonce'),
         ('replace_token', 'seen,next'),
         ('replace_tokens', 'fences,released,numbers,server_runs,generations,services,labels,nonces,ttls'),
         ('report_refusal', 'reason,fence,presented,current,relation'),
@@ -1424,7 +1425,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 117$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 118$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4565,6 +4566,32 @@ begin
         perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
     end if;
     return token;
+end;
+$$;
+$file$;
+
+-- sql/leases/repeat_slot_grant.sql
+execute $file$
+-- Returns the slot of the semaphore `name` that a request with this nonce has got, and lets its lease last for
+-- another ttl, as fencegate.repeat_grant does. Returns null if there is none, or if its lease has expired.
+--
+-- It is for the slots of other lock services. fencegate.acquire_slot recognizes a nonce by itself.
+create or replace function fencegate.repeat_slot_grant(name text, nonce uuid) returns text
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+as $$
+declare
+    slot text;
+begin
+    perform fencegate.require_lease_privilege();
+    for slot in select t.name from fencegate.slots(repeat_slot_grant.name || '.slot-') t
+                 where fencegate.is_held(t) and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name))
+    loop
+        if fencegate.repeat_grant(slot, fencegate.fence_nonce(nonce, slot)) is not null then
+            return slot;
+        end if;
+    end loop;
+    return null;
 end;
 $$;
 $file$;
@@ -9281,7 +9308,8 @@ begin
         select o.number, o.name into number, other from fencegate.other_fence(tokens) o;
         if other is not null then
             cause := format('fence "%s": token %s belongs to another fence, "%s"', fence, number, other);
-            advice := 'Acquire this fence, too. A transaction can enter several fences, and `fencegate run` can be nested.';
+            advice := 'Write each row under its own fence. A job for many fences takes one at a time. '
+                'If one transaction needs both, acquire this fence, too.';
         elsif number = current::text and exists (select from fencegate.current_token t where t.name = fence collate "C" and t.holder is not null) then
             cause := format('fence "%s": this is not the current token, although its number, %s, is the same', fence, number);
             advice := 'Pass the token exactly as it was granted. After a restore or a failover, acquire the fence again.';
@@ -10029,8 +10057,9 @@ to public;
 -- Only `fencegate doctor` calls this directly.
 grant execute on function fencegate.require_lease_privilege to public;
 
--- Only the library for Rust calls this directly. It acquires the fences of a lock one at a time.
-grant execute on function fencegate.require_fence_count to public;
+-- Only the library for Rust calls these directly. It acquires the fences of a lock one at a time, and the slots
+-- of other lock services.
+grant execute on function fencegate.require_fence_count, fencegate.repeat_slot_grant to public;
 
 -- Only the gateway calls these.
 grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;

@@ -57,6 +57,18 @@ pub struct LeaseResponse {
     pub lock_service: String,
 }
 
+/// Advice for a member of a group that shares fences.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = ShareAdvice))]
+pub struct ShareResponse {
+    /// How many fences the member should hold. Null while its slot is not held: then keep all, and acquire
+    /// none.
+    #[cfg_attr(feature = "gateway", schema(required))]
+    pub quota: Option<usize>,
+    /// Up to `quota` minus `held` of the candidates that are free, in random order.
+    pub free: Vec<String>,
+}
+
 /// A fence and its current or last lease, as a list of fences shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema))]

@@ -34,6 +34,12 @@ impl FenceName {
         (*usual != *self.0 && !usual.is_empty()).then(|| usual.into_owned())
     }
 
+    /// Returns what the names of all slots of this semaphore begin with.
+    #[doc(hidden)]
+    pub fn slot_prefix(&self) -> String {
+        format!("{self}.slot-")
+    }
+
     /// Returns the key of the local queue for the slots up to this one. The key ends with a slash, so it
     /// cannot collide with a fence's name.
     pub(crate) fn queue_of_slots(&self) -> Self {

@@ -138,6 +138,7 @@ SHARING = FOLDER / "sharing.txt"
 # The clients that have `share`.
 SHARING_CLIENTS = [
     "python",
+    "rust",
 ]
 TABLES = [OUTCOMES, FOLDER / "situations.txt", FOLDER / "guards.txt"]
 if "GATEWAY_URL" not in os.environ:  # Otherwise the client's own connections carry no acquisitions.

@@ -14,8 +14,9 @@ to public;
 -- Only `fencegate doctor` calls this directly.
 grant execute on function fencegate.require_lease_privilege to public;
 
--- Only the library for Rust calls this directly. It acquires the fences of a lock one at a time.
-grant execute on function fencegate.require_fence_count to public;
+-- Only the library for Rust calls these directly. It acquires the fences of a lock one at a time, and the slots
+-- of other lock services.
+grant execute on function fencegate.require_fence_count, fencegate.repeat_slot_grant to public;
 
 -- Only the gateway calls these.
 grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;

@@ -20,7 +20,8 @@ begin
         select o.number, o.name into number, other from fencegate.other_fence(tokens) o;
         if other is not null then
             cause := format('fence "%s": token %s belongs to another fence, "%s"', fence, number, other);
-            advice := 'Acquire this fence, too. A transaction can enter several fences, and `fencegate run` can be nested.';
+            advice := 'Write each row under its own fence. A job for many fences takes one at a time. '
+                'If one transaction needs both, acquire this fence, too.';
         elsif number = current::text and exists (select from fencegate.current_token t where t.name = fence collate "C" and t.holder is not null) then
             cause := format('fence "%s": this is not the current token, although its number, %s, is the same', fence, number);
             advice := 'Pass the token exactly as it was granted. After a restore or a failover, acquire the fence again.';

@@ -5,9 +5,12 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 use futures::{FutureExt, TryFutureExt};
 use reqwest::redirect::Policy;
 
-use super::{Client, ClientError, bearer_token::BearerToken, error::describe, gateways::Gateways};
+use super::{
+    Client, ClientError, bearer_token::BearerToken, error::describe, gateways::Gateways,
+    renewal_pools::RenewalPools,
+};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A builder for a [`Client`] with credentials, certificates or another retry timeout. You get one from
@@ -107,26 +110,31 @@ impl ClientBuilder {
     /// read, or if the token or a certificate is invalid.
     pub fn build(self) -> Result<Client, ClientError> {
         let gateways = Gateways::parse(&self.url)?;
-        // Follow no redirect, because the token would go along.
-        let mut http = reqwest::Client::builder()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .redirect(Policy::none())
-            // Keep to HTTP/1, even if the application enables HTTP/2 in reqwest. HTTP/2 would limit the
-            // `Link` header of a list to 16 KiB.
-            .http1_only();
-        http = self.configure_tls(http)?;
-        if gateways.proxies.is_none() {
-            http = http.no_proxy();
-        }
+        let http = self.http_builder(&gateways)?.connect_timeout(CONNECT_TIMEOUT);
         if let Some(token) = &self.bearer_token {
             token.check()?;
         }
         Ok(Client {
             http: http.build().map_err(|error| credentials(&describe(&error)))?,
+            renewal_pools: Arc::new(RenewalPools::new(self.clone(), &gateways)),
             gateways: Arc::new(gateways),
             retry_timeout: self.retry_timeout,
             bearer_token: self.bearer_token,
         })
+    }
+
+    /// Returns the settings that all of the client's connections have.
+    pub(super) fn http_builder(&self, gateways: &Gateways) -> Result<reqwest::ClientBuilder, ClientError> {
+        // Follow no redirect, because the token would go along.
+        let mut http = reqwest::Client::builder()
+            .redirect(Policy::none())
+            // Keep to HTTP/1, even if the application enables HTTP/2 in reqwest. HTTP/2 would limit the
+            // `Link` header of a list to 16 KiB.
+            .http1_only();
+        if gateways.proxies.is_none() {
+            http = http.no_proxy();
+        }
+        self.configure_tls(http)
     }
 
     #[cfg(feature = "client")]

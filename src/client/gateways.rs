@@ -127,6 +127,10 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    pub(super) fn gateway_url(&self) -> &str {
+        &self.gateways.urls[self.index]
+    }
+
     pub(super) fn end(mut self, error: Option<&ClientError>) {
         self.has_failed = error.is_some_and(ClientError::is_gateway_failure);
     }

@@ -61,9 +61,11 @@ mod pagination;
 pub mod path;
 mod records;
 mod rejections;
+mod renewal_pools;
 mod request;
 mod row_list;
 mod rows;
+mod share;
 mod transaction_request;
 
 pub use self::transaction_request::TransactionRequest;
@@ -81,6 +83,7 @@ pub use rows::{ReturningClient, Row, TableClient};
 use std::{fmt, sync::Arc, time::Duration};
 
 use gateways::Gateways;
+use renewal_pools::RenewalPools;
 
 /// A client of one or several gateways. Clones share their connections.
 ///
@@ -88,6 +91,7 @@ use gateways::Gateways;
 #[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
+    renewal_pools: Arc<RenewalPools>,
     gateways: Arc<Gateways>,
     retry_timeout: Duration,
     bearer_token: Option<bearer_token::BearerToken>,

@@ -55,6 +55,13 @@ pub(super) struct GatewayResponse {
     pub(super) body: Vec<u8>,
 }
 
+/// Decides which connections a request may use.
+#[derive(Clone, Copy)]
+pub(super) enum RequestKind {
+    Renewal,
+    Other,
+}
+
 impl Client {
     /// Begins a request. A path that a proxy may change is repeated in a header, so that the gateway rejects
     /// the request instead of using another key.
@@ -139,23 +146,41 @@ impl Client {
 
     /// Sends a request to the first gateway that accepts a connection.
     pub(super) async fn send_once(&self, request: RequestBuilder) -> Result<GatewayResponse, ClientError> {
+        self.send_once_as(RequestKind::Other, request).await
+    }
+
+    pub(super) async fn send_once_as(
+        &self,
+        kind: RequestKind,
+        request: RequestBuilder,
+    ) -> Result<GatewayResponse, ClientError> {
         let request = request
             .build()
             .map_err(|error| ClientError::Request(describe(&error.without_url())))?;
         for _ in 1..self.gateways.urls().len() {
             let copy = request.try_clone().expect("the body is in memory");
-            match self.send_to_current(copy).await {
+            match self.send_to_current(kind, copy).await {
                 Err(ClientError::Unreachable { .. }) => {}
                 answer => return answer,
             }
         }
-        self.send_to_current(request).await
+        self.send_to_current(kind, request).await
     }
 
-    async fn send_to_current(&self, mut request: reqwest::Request) -> Result<GatewayResponse, ClientError> {
+    async fn send_to_current(
+        &self,
+        kind: RequestKind,
+        mut request: reqwest::Request,
+    ) -> Result<GatewayResponse, ClientError> {
         let attempt = self.gateways.route(request.url_mut());
         let url = request.url().clone();
-        let answer = self.execute(request).await.and_then(|(status, headers, body)| {
+        let renewal = match kind {
+            RequestKind::Renewal => self.renewal_pools.begin(&self.gateways, attempt.gateway_url()),
+            RequestKind::Other => None,
+        };
+        let http = renewal.as_ref().and_then(|renewal| renewal.http);
+        let executed = self.execute_on(http.unwrap_or(&self.http), request).await;
+        let answer = executed.and_then(|(status, headers, body)| {
             if status.is_success() {
                 Ok(GatewayResponse { headers, body })
             } else {
@@ -179,6 +204,14 @@ impl Client {
 
     pub(super) async fn execute(
         &self,
+        request: reqwest::Request,
+    ) -> Result<(StatusCode, header::HeaderMap, Vec<u8>), ClientError> {
+        self.execute_on(&self.http, request).await
+    }
+
+    async fn execute_on(
+        &self,
+        http: &reqwest::Client,
         mut request: reqwest::Request,
     ) -> Result<(StatusCode, header::HeaderMap, Vec<u8>), ClientError> {
         if !request.headers().contains_key(header::AUTHORIZATION) {
@@ -186,7 +219,7 @@ impl Client {
             request.headers_mut().extend(self.authorization(timeout).await?);
         }
         let url = request.url().clone();
-        let http = self.http.clone();
+        let http = http.clone();
         let answer = async move {
             let response = http.execute(request).await?;
             let (status, headers) = (response.status(), response.headers().clone());

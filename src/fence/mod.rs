@@ -225,6 +225,28 @@ pub enum TakeCondition {
     Over(i64),
 }
 
+/// What a member of a group that shares fences knows, for [`Fences::share`].
+#[derive(Debug, Clone)]
+pub struct ShareRequest {
+    /// The member's slot, such as `billing.slot-2`.
+    pub slot: FenceName,
+    /// How many fences the group shares.
+    pub total: usize,
+    /// How many of them the member has.
+    pub held: usize,
+    /// The fences among which to look for free ones.
+    pub candidates: Vec<FenceName>,
+}
+
+/// The result of [`Fences::share`]. It is only advice: the leases decide who may write.
+#[derive(Debug)]
+pub struct ShareAdvice {
+    /// How many fences the member should hold, or `None` while its slot is not held.
+    pub quota: Option<usize>,
+    /// As many free candidates as the member lacks, or fewer.
+    pub free: Vec<FenceName>,
+}
+
 /// The fences in a database: one row each, with the current token.
 #[async_trait]
 pub trait Fences: Jobs + FenceAdmin {
@@ -317,6 +339,35 @@ pub trait Fences: Jobs + FenceAdmin {
             Err(Error::Refused(_) | Error::LeaseLost) => Ok(None),
             confirmed => confirmed.map(|()| Some(token)),
         }
+    }
+
+    /// Returns the slot of the semaphore `name` that was granted to a request with this nonce, if its lease
+    /// has not expired. Postgres also extends that lease.
+    async fn repeat_slot_grant(&self, name: &FenceName, nonce: &Nonce) -> Result<Option<FenceName>, Error> {
+        for slot in self.fences_in_use(&name.slot_prefix(), "", u32::MAX).await? {
+            let slot_nonce = nonce.for_fence(&slot.name);
+            if slot.is_held && self.repeat_grant(&slot.name, &slot_nonce, None).await?.is_some() {
+                return Ok(Some(slot.name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fails if one transaction could not enter so many fences.
+    async fn require_fence_count(&self, count: usize) -> Result<(), Error> {
+        let _ = count;
+        Ok(())
+    }
+
+    /// Advises a member of a group that shares fences.
+    ///
+    /// # Errors
+    /// [`Error::Option`] unless the database is Postgres.
+    async fn share(&self, request: &ShareRequest) -> Result<ShareAdvice, Error> {
+        let _ = request;
+        Err(Error::Option(
+            "to share fences, the database must be Postgres".into(),
+        ))
     }
 
     /// Records that one attempt of a proxy's request is about to deliver its lease to the client. Returns

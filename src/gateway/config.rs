@@ -74,7 +74,7 @@ settings! {
 
     /// Maximum length of a record's value or of a row, in bytes.
     max_value: usize = MIB;
-    /// Maximum length of the body of a transaction, or of a write of many rows, in bytes.
+    /// Maximum length of the body of a transaction, a write of many rows, or a request to `share`, in bytes.
     max_transaction: usize = 4 * MIB;
     /// Maximum length of any other JSON body, in bytes.
     max_json: usize = 16 * KIB;

@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
-use futures::future::select_all;
+use futures::{
+    StreamExt,
+    future::{join_all, select_all},
+    stream::FuturesUnordered,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{AcquireOptions, Lease, Locks, context};
@@ -12,6 +16,12 @@ use crate::{
     fence::{Database, FencedTransaction, Isolation, claim::Claims},
     name::{FenceName, NameError},
 };
+
+/// So many fences fit into the lock table of any server, so a smaller group saves the query for its limit.
+const MAX_UNCHECKED_FENCES: usize = 100;
+
+/// How many leases of a group are released at a time. They share a statement in Postgres.
+const MAX_CONCURRENT_RELEASES: usize = 64;
 
 /// Leases on several fences, from [`Locks::acquire_many`]. When one of them is lost, the group counts as
 /// lost.
@@ -50,6 +60,7 @@ impl Locks {
     /// - The error of [`Locks::acquire_with`] for the first fence that cannot be acquired, such as
     ///   [`Error::Held`] when the wait ends.
     /// - [`Error::Option`] if `names` is empty, or [`AcquireOptions::once`] is set.
+    /// - [`Error::Database`] if Postgres' lock table is too small for a transaction under so many fences.
     /// - [`Error::LeaseLost`] if one of the leases is lost before the last one is acquired.
     ///
     /// After an error, the leases that were already acquired are released.
@@ -72,7 +83,12 @@ impl Locks {
             return Err(Error::Option("name at least one fence".into()));
         }
         options.reject_once()?;
-        let mut acquired = Vec::with_capacity(names.len());
+        let count = names.len();
+        if count > MAX_UNCHECKED_FENCES {
+            self.call(move |locks| async move { locks.fences.require_fence_count(count).await })
+                .await?;
+        }
+        let mut acquired = Vec::with_capacity(count);
         match self.acquire_in_order(names, options, &mut acquired).await {
             Ok(()) => Ok(LeaseGroup {
                 leases: acquired,
@@ -93,6 +109,7 @@ impl Locks {
         acquired: &mut Vec<Lease>,
     ) -> Result<(), Error> {
         let give_up = Moment::now() + options.wait;
+        let mut losses = FuturesUnordered::new();
         for name in names {
             let options = AcquireOptions {
                 wait: give_up.remaining(),
@@ -101,9 +118,11 @@ impl Locks {
             };
             let lease = tokio::select! {
                 biased;
-                () = any_lost(acquired) => return Err(Error::LeaseLost),
+                Some(()) = losses.next() => return Err(Error::LeaseLost),
                 lease = self.acquire_with(name, options) => lease?,
             };
+            let renewed = lease.renewed.clone();
+            losses.push(async move { renewed.until_lost().await });
             acquired.push(lease);
         }
         if acquired.iter().any(Lease::is_lost) {
@@ -158,7 +177,7 @@ impl LeaseGroup {
     /// # Cancel safety
     /// Dropping the future only stops the wait, so you can use it in a `select!` loop.
     pub async fn lost(&self) {
-        any_lost(&self.leases).await;
+        select_all(self.leases.iter().map(|lease| Box::pin(lease.lost()))).await;
     }
 
     /// Returns a cancellation token that is cancelled when any of the leases is lost, or when they are
@@ -235,19 +254,15 @@ impl LeaseGroup {
     }
 }
 
-/// Waits until one of the leases is lost; forever if there are none.
-async fn any_lost(leases: &[Lease]) {
-    if leases.is_empty() {
-        return std::future::pending().await;
-    }
-    select_all(leases.iter().map(|lease| Box::pin(lease.lost()))).await;
-}
-
-/// Releases the leases in reverse order, and returns the first error.
+/// Releases the leases in batches, and returns the first error. The first fence goes last, so that a caller
+/// that waits for the same fences finds all of them free.
 async fn release_all(mut leases: Vec<Lease>) -> Result<(), Error> {
     let mut released = Ok(());
-    while let Some(lease) = leases.pop() {
-        released = released.and(lease.release().await);
+    while !leases.is_empty() {
+        let size = (leases.len() - 1).clamp(1, MAX_CONCURRENT_RELEASES);
+        let batch = leases.split_off(leases.len() - size);
+        let results = join_all(batch.into_iter().map(Lease::release)).await;
+        released = released.and(results.into_iter().collect());
     }
     released
 }

@@ -22,6 +22,7 @@ mod outer_leases;
 mod provider;
 mod renewal;
 mod repeated_request;
+pub(crate) mod share;
 mod slots;
 mod state_cache;
 mod status;
@@ -86,6 +87,9 @@ const OPEN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// lease, the lease is lost at the deadline, and they tell your work to stop. If nothing watches it, a later
 /// renewal resumes the lease, unless another client has acquired the fence. In either case the database
 /// refuses its writes as soon as another client holds the fence.
+///
+/// Under [`Locks::share`], these methods and [`Lease::is_lost`] also report a fence that has to move to
+/// another worker. Such a lease can still write until its deadline.
 ///
 /// Dropping a lease releases it in the background. [`Lease::release`] waits for the release, but leaves it to
 /// the background in an outage.
@@ -185,7 +189,7 @@ impl<P: LeaseProvider> Lease<P> {
     ///
     /// If the deadline has passed, this marks the lease as lost, so a late renewal cannot revive it.
     pub fn is_lost(&self) -> bool {
-        self.renewed.is_lost()
+        self.renewed.is_lost() || self.renewed.stop_signal.is_cancelled()
     }
 
     /// Waits until the lease is lost. While you wait, a missed deadline ends the lease permanently.
@@ -194,7 +198,7 @@ impl<P: LeaseProvider> Lease<P> {
     /// Dropping the future only stops the wait, so you can use it in a `select!` loop.
     pub async fn lost(&self) {
         let _watcher = self.renewed.watch();
-        self.renewed.lost.cancelled().await;
+        self.renewed.stop_signal.cancelled().await;
     }
 
     /// Returns a cancellation token that is cancelled when the lease is lost or released. Pass it to the
@@ -204,7 +208,7 @@ impl<P: LeaseProvider> Lease<P> {
     pub fn cancelled(&self) -> CancellationToken {
         // Keep the watcher forever, because the token may be awaited at any later time.
         std::mem::forget(self.renewed.watch());
-        self.renewed.lost.child_token()
+        self.renewed.stop_signal.child_token()
     }
 
     /// Runs a future and returns its output. If the lease is lost first, the future is dropped.
@@ -246,7 +250,7 @@ impl<P: LeaseProvider> Lease<P> {
     fn has_lost_pool(&self) -> bool {
         #[cfg(feature = "postgres-base")]
         if !self.renewed.pools.lock().is_empty() {
-            return self.is_lost();
+            return self.renewed.is_lost();
         }
         false
     }

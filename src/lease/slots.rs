@@ -12,7 +12,6 @@ use crate::{
     error::Error,
     lock::{Poll, admission},
     name::{FenceName, NameError},
-    token::Nonce,
 };
 
 /// The maximum number of slots of a semaphore.
@@ -35,10 +34,13 @@ impl FenceName {
         slots.collect()
     }
 
-    /// Returns what the names of all slots begin with.
-    #[doc(hidden)]
-    pub fn slot_prefix(&self) -> String {
-        format!("{self}.slot-")
+    /// Returns whether this is the name of a semaphore's slot.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn is_slot(&self) -> bool {
+        self.as_str().rsplit_once(".slot-").is_some_and(|(name, number)| {
+            let is_in_range = number.parse().is_ok_and(|number: u32| number <= MAX_SLOTS);
+            !name.is_empty() && is_in_range && !number.starts_with(['0', '+'])
+        })
     }
 }
 
@@ -106,7 +108,8 @@ impl Locks {
     ) -> Result<LeaseGrant, Error> {
         if let Some(nonce) = &options.nonce {
             admission::take_turn().await?;
-            if let Some(slot) = self.repeated_slot(name, nonce).await?
+            // The response to an earlier request may have been lost.
+            if let Some(slot) = self.fences.repeat_slot_grant(name, nonce).await?
                 && let Some(grant) = self.try_slot(&slot, options).await?
             {
                 return Ok(grant);
@@ -164,21 +167,6 @@ impl Locks {
             ) => Ok(None),
             acquired => acquired.map(Some),
         }
-    }
-
-    /// Returns the slot that an earlier request with this nonce has acquired, and whose response was lost.
-    /// Postgres also extends that slot's lease.
-    async fn repeated_slot(&self, name: &FenceName, nonce: &Nonce) -> Result<Option<FenceName>, Error> {
-        for slot in self.held_slots(name).await? {
-            let token = self
-                .fences
-                .repeat_grant(&slot, &nonce.for_fence(&slot), None)
-                .await?;
-            if token.is_some() {
-                return Ok(Some(slot));
-            }
-        }
-        Ok(None)
     }
 
     /// Returns the slots that have an unexpired lease. Leaves out tokens without an expiry time, as for a

@@ -22,8 +22,8 @@ pub use self::fenced_transaction::enter;
 use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding,
     JobStatus, Jobs, Listing, LostProtection, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason,
-    Release, RunEnd, RunRequest, RunState, ScheduledTime, TableRefusal, TakeCondition, TakeRequest,
-    TroubledFence,
+    Release, RunEnd, RunRequest, RunState, ScheduledTime, ShareAdvice, ShareRequest, TableRefusal,
+    TakeCondition, TakeRequest, TroubledFence,
     lease_batches::{LeaseBatches, Replacement},
     notifications::Notifications,
     recent_times::TimeOutcome,
@@ -242,6 +242,42 @@ impl Fences for PostgresFences {
                 .bind(Uuid::from_bytes(nonce.0))
         });
         read_token(&row.await?)
+    }
+
+    async fn repeat_slot_grant(&self, name: &FenceName, nonce: &Nonce) -> Result<Option<FenceName>, Error> {
+        let row = database::run_alone(&self.acquisitions, || {
+            sqlx::query("select fencegate.repeat_slot_grant($1, $2)")
+                .bind(name.as_str())
+                .bind(Uuid::from_bytes(nonce.0))
+        });
+        let slot: Option<String> = row.await?.try_get(0)?;
+        slot.as_deref().map(parse_name).transpose()
+    }
+
+    async fn require_fence_count(&self, count: usize) -> Result<(), Error> {
+        let query = || sqlx::query("select fencegate.require_fence_count($1)").bind(to_int(count));
+        database::one(&self.pool, query).await?;
+        Ok(())
+    }
+
+    async fn share(&self, request: &ShareRequest) -> Result<ShareAdvice, Error> {
+        let row = database::one(&self.pool, || {
+            sqlx::query("select quota, free from fencegate.share($1, $2, $3, $4)")
+                .bind(request.slot.as_str())
+                .bind(to_int(request.total))
+                .bind(to_int(request.held))
+                .bind(database::column(&request.candidates, FenceName::as_str))
+        });
+        let row = row.await?;
+        let quota: Option<i32> = row.try_get("quota")?;
+        let free: Vec<String> = row.try_get("free")?;
+        Ok(ShareAdvice {
+            quota: quota.and_then(|quota| quota.try_into().ok()),
+            free: free
+                .iter()
+                .map(|name| parse_name(name))
+                .collect::<Result<_, _>>()?,
+        })
     }
 
     async fn record_delivery(&self, fence: &FenceName, nonce: &Nonce, attempt: Uuid) -> Result<bool, Error> {
@@ -645,9 +681,15 @@ fn read_token(row: &PgRow) -> Result<Option<Token>, Error> {
 }
 
 fn read_name(row: &PgRow, column: &str) -> Result<FenceName, Error> {
-    row.try_get::<&str, _>(column)?
-        .parse()
-        .map_err(|_| unexpected("a fence name"))
+    parse_name(row.try_get(column)?)
+}
+
+fn parse_name(name: &str) -> Result<FenceName, Error> {
+    name.parse().map_err(|_| unexpected("a fence name"))
+}
+
+fn to_int(count: usize) -> i32 {
+    count.try_into().unwrap_or(i32::MAX)
 }
 
 fn read_time(row: &PgRow, column: &str) -> Result<Option<OffsetDateTime>, Error> {

@@ -13,6 +13,7 @@ mod rejections;
 mod row_reads;
 mod rows;
 mod served;
+mod share;
 mod transactions;
 mod unrouted;
 
@@ -40,6 +41,7 @@ pub static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| openapi::to_json(de
 fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
     openapi::router()
         .routes(routes!(leases::acquire, leases::renew, leases::release))
+        .routes(routes!(share::advise))
         .routes(routes!(fences::list))
         .routes(routes!(fences::show))
         .routes(routes!(fences::check))

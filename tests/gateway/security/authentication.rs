@@ -23,6 +23,7 @@ const OPERATION_RIGHTS: &str = r#"
     lease       PUT     /v1/fences/{fence}/lease
     lease       DELETE  /v1/fences/{fence}/lease
     admin       DELETE  /v1/fences/{fence}/lease?force=true
+    lease       POST    /v1/fences/{fence}/share
     any         GET     /v1/fences
     read        GET     /v1/fences/{fence}
     read        GET     /v1/fences/{fence}/history
