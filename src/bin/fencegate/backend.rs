@@ -134,20 +134,22 @@ impl Backend {
         Ok(())
     }
 
-    /// Ends a lease without its token. Returns the lock service in which the holder's lock may remain.
+    /// Ends a lease without its token. Returns the lock service in which the holder's lock may remain. Fails
+    /// as for a lost lease if the token does not have the `expected` number.
     pub async fn force_release(
         &self,
         fence: &FenceName,
+        expected: Option<i64>,
         reason: Option<&str>,
     ) -> anyhow::Result<Option<String>> {
         match self {
-            Self::Gateway(client) => Ok(client.force_release(fence, reason).await?),
+            Self::Gateway(client) => Ok(client.force_release_as(fence, expected, reason).await?),
             Self::Servers { locks, .. } => {
                 let note = ForceNote {
                     by: crate::user_and_host(),
                     reason: reason.map(str::to_owned),
                 };
-                let released = locks.force_release_as(fence, None, note);
+                let released = locks.force_release_as(fence, expected, note);
                 Ok(self.run_request(released).await?.other_service)
             }
         }

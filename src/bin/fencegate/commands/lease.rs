@@ -271,7 +271,7 @@ impl ReleaseCommand {
             let future_times = times_to_forget(&backend, fence, has_lease).await.join(", ");
             // Release even without a lease: the lock may still be held, if the holder died before it had a
             // token.
-            let other_service = backend.force_release(fence, self.reason.as_deref()).await?;
+            let other_service = backend.force_release(fence, None, self.reason.as_deref()).await?;
             if is_unknown {
                 let message = format!("there is no fence {fence}");
                 return Err(Failure::error(ExitStatus::NotFound, message));

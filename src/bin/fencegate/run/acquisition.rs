@@ -14,7 +14,10 @@ use fencegate::{
         retry::Backoff,
     },
 };
+use futures::{FutureExt, future::try_join};
+use tokio_util::sync::CancellationToken;
 
+use super::preemption::preempt;
 use crate::{
     args::values,
     backend::Backend,
@@ -70,6 +73,8 @@ pub struct RunAcquisition<'a> {
     pub kind: LeaseKind,
     /// Whether to wait through an outage of any length, as a candidate in a leader election does.
     pub outlasts_outages: bool,
+    /// The reason for releasing the fence by force while other clients hold it.
+    pub preempt: Option<&'a str>,
     /// The leases of the outer `fencegate run` processes.
     pub outer: &'a OuterLeases,
     pub settings: &'a Settings,
@@ -114,14 +119,31 @@ impl RunAcquisition<'_> {
             );
             acquired
         };
-        tokio::select! {
-            acquired = self.until_answered(attempt) => {
-                let lease = Lease::start(self.backend.clone(), acquired?);
-                // If an error drops the lease, the job has not succeeded.
-                lease.set_outcome(Outcome::FAILED);
-                Ok(Acquired::Own(lease))
+        let has_ended = CancellationToken::new();
+        let acquisition = async {
+            let _ended = has_ended.clone().drop_guard();
+            let lease = Lease::start(self.backend.clone(), self.until_answered(attempt).await?);
+            // If an error drops the lease, the job has not succeeded.
+            lease.set_outcome(Outcome::FAILED);
+            Ok(Acquired::Own(lease))
+        };
+        let acquisition = async {
+            tokio::select! {
+                acquired = acquisition => acquired,
+                never = self.show_holder(&is_outage) => match never {},
             }
-            never = self.show_holder(&is_outage) => match never {},
+        };
+        let Some(reason) = self.preempt else {
+            return acquisition.await;
+        };
+        // Join, so that a forced release that has let this process in also reaches the history.
+        let preemption = preempt(self.backend, self.fence, &self.options.label, reason, &has_ended);
+        match try_join(acquisition.map(Ok), preemption).await {
+            Ok((acquired, ())) => acquired,
+            Err(error) => {
+                self.abandon().await;
+                Err(error.context("--preempt cannot release the fence by force"))
+            }
         }
     }
 
@@ -271,7 +293,7 @@ impl RunAcquisition<'_> {
 }
 
 /// Returns whether the same request may succeed later.
-fn is_temporary(error: &anyhow::Error) -> bool {
+pub fn is_temporary(error: &anyhow::Error) -> bool {
     [ExitStatus::Unavailable, ExitStatus::OutcomeUnknown].contains(&ExitStatus::of(error))
 }
 

@@ -9,6 +9,7 @@ mod java_defaults;
 pub mod job;
 #[cfg_attr(not(feature = "postgres"), path = "no_postgres.rs")]
 mod job_database;
+mod preemption;
 mod process_tree;
 pub mod processes;
 mod shutdown;
