@@ -120,6 +120,33 @@ def test_open_read_is_no_failure_without_a_database(gateways: Variables, fence: 
     assert sql("select fencegate.done_for(%s) is not null", fence)
 
 
+@pytest.mark.parametrize("gateway", ["secure", "zookeeper"])
+def test_workers_without_a_database_share_fences(
+    gateways: Variables, gateway: str, fence: str, sql: Sql
+) -> None:
+    names, stop = [f"{fence}:{number} ä?#%" for number in range(4)], threading.Event()
+    holders = """select array_agg(right(label, 1) order by right(label, 1)) from fencegate.fences
+                  where held and name = any (%s)"""
+    key = (
+        {"api_key": gateways["key for leases"], "ssl": gateways["GATEWAY_CA"]} if gateway == "secure" else {}
+    )
+
+    def work(label: str) -> None:
+        locks = Client(gateway=gateways[gateway], **key)
+        locks.share(fence, names, lambda lease: lease.wait(), label=label, stop=stop)
+
+    with ThreadPoolExecutor() as pool:
+        try:
+            first = pool.submit(work, "a")
+            eventually(lambda: sql(holders, names) == list("aaaa"))
+            second = pool.submit(work, "b")
+            eventually(lambda: sql(holders, names) == list("aabb"))
+        finally:
+            stop.set()
+        assert first.result() is second.result() is None
+    eventually(lambda: sql(holders, names) is None)
+
+
 def test_many_leases_outlast_slow_renewals(gateways: Variables, fence: str) -> None:
     names = [f"{fence}:{number}" for number in range(200)]
     with Network(gateways["etcd"]) as network, ThreadPoolExecutor(8) as pool:
