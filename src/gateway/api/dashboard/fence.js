@@ -4,24 +4,34 @@ const MAX_ROWS = 25, MAX_REFUSALS = 200, MAX_HOLDERS = 100, FIRST_HOLDERS = 8;
 
 let showsAll = false;
 
-function loadFence(fence) {
+/** An unknown fence may still have refused writes, or a table. After any other error, that is all to show. */
+const isReadable = ({ status, error }) => !error || status === 404;
+
+/**
+ * Sends four requests at a time. A browser opens only six connections to a server, and the health check must
+ * not queue behind requests that wait for the database.
+ */
+async function loadFence(fence) {
   const path = fencePath(fence);
-  return awaitAll({
+  const first = await awaitAll({
     main: get(path),
     served: get('/v1/served'),
     events: loadEvents(fence, answers.events),
     overview: get('/v1/troubles', { prefix: fence, limit: 1 }),
+  });
+  if (!isReadable(first.main)) return first;
+  const rest = await awaitAll({
     records: get(path + '/records', { limit: MAX_ROWS }),
     times: get(path + '/times'),
     history: get(path + '/history', { limit: MAX_HOLDERS }),
     rejections: get('/v1/rejections', { fence, limit: MAX_REFUSALS }),
   });
+  return { ...first, ...rest };
 }
 
-function fenceSection({ body, status, error }) {
+function fenceSection({ body, status }) {
   const title = 'Lease';
   if (status === 404) return section(title, note('No client ever acquired this lock, or it was deleted as idle.'));
-  if (error) return section(title, problem(error));
   const { holder, waiting, held_for_other_database: isForeign, holder_lacks_token: lacksToken } = body;
   const hasToken = holder && !lacksToken;
   const label = holder && (holder.label || (holder.external ? 'a program without fencegate' : 'a client without a label'));
@@ -81,17 +91,17 @@ function rejectionsSection(fence, { rejections: { body, error }, overview }) {
 function fencePage(fence, parts) {
   const back = make('a', { href: '#', 'aria-label': 'All fences' }, '←');
   const column = (...sections) => sections.some(Boolean) && make('div', { class: 'column' }, sections);
+  const title = make('h2', { class: 'title' }, back, ' ', fence);
+  if (!parts.main) return title;
+  if (!isReadable(parts.main)) return [title, section('Lease', problem(parts.main.error))];
   return [
-    make('h2', { class: 'title' }, back, ' ', fence),
-    parts.main && [
-      lostProtectionAlerts(parts.overview.body, fence), missingTokenSection(parts.overview.body, fence),
-      scheduledTimesSection(parts.times), timelineSection(parts),
-      make('div', { class: 'columns', 'data-key': 'columns' },
-        column(fenceSection(parts.main), recordsSection(parts.records)),
-        column(rejectionsSection(fence, parts), eventsSection(parts.events),
-          servedSection(fence, parts.served))),
-      tableRefusalsNote(parts.overview.body),
-    ],
+    title, lostProtectionAlerts(parts.overview.body, fence), missingTokenSection(parts.overview.body, fence),
+    scheduledTimesSection(parts.times), timelineSection(parts),
+    make('div', { class: 'columns', 'data-key': 'columns' },
+      column(fenceSection(parts.main), recordsSection(parts.records)),
+      column(rejectionsSection(fence, parts), eventsSection(parts.events),
+        servedSection(fence, parts.served))),
+    tableRefusalsNote(parts.overview.body),
   ];
 }
 

@@ -1,14 +1,21 @@
 // The button that releases a fence by force, and its confirmation.
 
-/** The fence as it was when the user pressed the button. The request ends this lease, and no later one. */
-let leaseToRelease = null;
-let releaseWarning = '';
+/**
+ * The open confirmation. Its `lease` is the fence as it was when the user pressed the button: the request
+ * ends this lease, and no later one. After a failed request, it also has the typed `reason` and the `error`.
+ */
+let confirmation = null;
+/** The `text` of a warning, and the `holder` that it is about. Null stands for the holder in the next answer. */
+let releaseWarning = null;
+
+/** Tells holders apart. A holder without a token leaves the fence's number as it is. */
+const holderKey = ({ number, holder_lacks_token: lacksToken }) => lacksToken ? 'after ' + number : number;
 
 function forceReleaseControls(status) {
-  if (leaseToRelease) return confirmationForm(leaseToRelease);
+  if (confirmation) return confirmationForm(confirmation);
   const button = make('p', {}, make('button', { id: 'force', class: 'bad' }, 'Release by force…'));
   return [
-    releaseWarning && make('p', { class: 'warn', role: 'alert' }, releaseWarning),
+    releaseWarning && make('p', { class: 'warn', role: 'alert' }, releaseWarning.text),
     (status.held || status.reserved_for_ms) && (status.may_force_release ? button : releaseHint(status)),
   ];
 }
@@ -30,64 +37,83 @@ function releaseQuestion({ held, label, number, holder_lacks_token: lacksToken }
     ` (token ${number})? Its writes will be refused, but its process may keep running.`];
 }
 
-function confirmationForm(lease) {
+function confirmationForm({ lease, reason = '', error }) {
   const reservation = lease.held ? 'This also ends its reservation. ' : '';
   return make('form', { id: 'confirm-force' },
+    error && make('div', { class: 'question bad', role: 'alert' }, error),
     make('div', { class: 'question' }, releaseQuestion(lease)),
     lease.reserved_for_ms && make('b', { class: 'question warn' },
       reservation + 'The job can then run again, even if it has already succeeded in this period.'),
     make('input', {
       id: 'reason', required: '', pattern: '.*\\S.*', title: 'The reason must not be blank', maxlength: 200,
-      placeholder: 'Reason', 'aria-label': 'Reason',
+      placeholder: 'Reason', 'aria-label': 'Reason', value: reason,
     }),
     make('button', { class: 'bad' }, 'Release'),
     make('button', { id: 'cancel-force', type: 'button' }, 'Cancel'));
 }
 
-/** Returns a warning, or an empty text if the fence was freed. */
-async function forceRelease({ fence, number }, reason) {
+/**
+ * Returns the `error` of a request that may be repeated. Otherwise the confirmed lease is over, and there may
+ * be a `warning`.
+ */
+async function forceRelease(lease, reason) {
+  const { fence, number } = lease, warn = (text, holder) => ({ warning: { text, holder } });
   try {
     const response = await send('DELETE', fencePath(fence) + '/lease', { force: true, number, reason });
     if (!response.ok) {
       const { type, detail } = await response.json();
-      return type.endsWith(':lease-lost') ? 'Nothing was released, because the holder has changed.' : detail;
+      if (!type.endsWith(':lease-lost')) return { error: detail };
+      return warn('Nothing was released, because the holder has changed.', null);
     }
     if (response.headers.has('Nothing-Released')) {
-      return 'Nothing was released, because the fence was already free.';
+      return warn('Nothing was released, because the fence was already free.', holderKey(lease));
     }
     const service = response.headers.get('Lock-May-Remain');
-    if (!service) return '';
-    return 'The token is revoked, but its lock in ' + service + ' may still block other clients. To delete the '
-      + 'lock, run “fencegate lease release --force” with the holder’s --store and --locks.';
+    if (!service) return {};
+    return warn(`The token is revoked, but its lock in ${service} may still block other clients. To delete `
+      + 'the lock, run “fencegate lease release --force” with the holder’s --store and --locks.',
+    holderKey(lease));
   } catch {
-    return 'The gateway did not respond. See who holds the fence before you try again.';
+    return { error: 'The gateway did not respond. See who holds the fence before you try again.' };
   }
 }
 
-function showConfirmation(lease) {
-  leaseToRelease = lease;
-  releaseWarning = '';
-  render();
-  document.getElementById(lease ? 'reason' : 'force')?.focus();
+/** Drops the warning when the fence has a new holder. */
+function dropOutdatedWarning(status) {
+  if (!releaseWarning) return;
+  releaseWarning.holder ??= holderKey(status);
+  if (status.holder && holderKey(status) !== releaseWarning.holder) releaseWarning = null;
 }
 
-addEventListener('hashchange', () => {
-  leaseToRelease = null;
-  releaseWarning = '';
-});
+function resetForceRelease() {
+  confirmation = null;
+  releaseWarning = null;
+}
+
+/** Opens the confirmation, or closes it if that is null. */
+function showConfirmation(shown) {
+  resetForceRelease();
+  confirmation = shown;
+  render();
+  document.getElementById(shown ? 'reason' : 'force')?.focus();
+}
+
 addEventListener('click', ({ target }) => {
-  if (target.id === 'force') showConfirmation(answers.main.body);
+  if (target.id === 'force') showConfirmation({ lease: answers.main.body });
   else if (target.id === 'cancel-force') showConfirmation(null);
 });
 addEventListener('keydown', ({ key }) => {
-  if (key === 'Escape' && leaseToRelease) showConfirmation(null);
+  if (key === 'Escape' && confirmation) showConfirmation(null);
 });
 addEventListener('submit', async ({ target }) => {
   if (target.id !== 'confirm-force') return;
-  const lease = leaseToRelease, reason = target.elements.reason.value.trim();
+  const { lease } = confirmation, reason = target.elements.reason.value.trim(), usedCredential = credential;
   showConfirmation(null);
-  const warning = await forceRelease(lease, reason);
-  if (lease.fence === selectedFence) releaseWarning = warning;
-  render();
+  const { error, warning } = await forceRelease(lease, reason);
   refresh();
+  // The user may have moved on meanwhile.
+  if (lease.fence !== selectedFence || credential !== usedCredential) return;
+  if (error) showConfirmation({ lease, reason, error });
+  releaseWarning = warning;
+  render();
 });

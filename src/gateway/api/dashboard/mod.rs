@@ -27,6 +27,7 @@ const SCRIPT: &str = concat!(
     include_str!("tables.js"),
     include_str!("served.js"),
     include_str!("overview.js"),
+    include_str!("place.js"),
     include_str!("scheduled-times.js"),
     include_str!("timeline.js"),
     include_str!("force-release.js"),

@@ -92,6 +92,10 @@ function changeView(change) {
   refresh();
 }
 
+// Back may lead to a URL with another list.
+addEventListener('popstate', () => {
+  if (listInUrl() !== view.list) view = { ...view, ...startOfList(listInUrl()) };
+});
 addEventListener('input', ({ target }) => {
   if (target.id === 'search') changeView({ search: target.value });
 });

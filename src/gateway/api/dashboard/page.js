@@ -23,23 +23,25 @@ function fenceInUrl() {
 
 async function loadPage() {
   if (signIn) return;
-  const fence = selectedFence, requestedView = view;
+  const fence = selectedFence, requestedView = view, usedCredential = credential;
   try {
     const parts = await (fence ? loadFence(fence) : loadOverview());
     // The user may have moved on meanwhile.
-    if (fence !== selectedFence || view !== requestedView) return;
+    if (fence !== selectedFence || view !== requestedView || credential !== usedCredential) return;
     loadError = parts.main.status >= 500 ? parts.main.error : '';
     if (!loadError) {
       answers = parts;
       answeredAt = gatewayClock();
       receivedAt = performance.now();
       client = parts.overview.body.client ?? client;
+      if (fence) dropOutdatedWarning(parts.main.body);
       setTimeout(render, MAX_ANSWER_AGE + 10);
     }
   } catch {
     loadError = 'a request to the gateway has failed';
   }
   render();
+  if (!selectedFence && answers.main) restorePlace();
 }
 
 function content(fence) {
@@ -70,15 +72,18 @@ function render() {
 }
 
 function openPage() {
+  if (!selectedFence && answers.main) savePlace(fenceInUrl());
   selectedFence = fenceInUrl();
   answers = {};
   loadError = '';
+  resetForceRelease();
   render();
   refresh();
   scrollTo(0, 0);
 }
 
-const refresh = poll(loadPage), refreshHealth = poll(loadHealth);
+const refresh = poll(loadPage, REFRESH_INTERVAL, REQUEST_TIMEOUT);
+const refreshHealth = poll(loadHealth, HEALTH_INTERVAL);
 addEventListener('hashchange', openPage);
 addEventListener('submit', (event) => event.preventDefault());
 setInterval(() => { if (!document.hidden) render(); }, 1000);

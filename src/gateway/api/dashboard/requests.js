@@ -2,6 +2,9 @@
 
 const REQUEST_TIMEOUT = 15000, REFRESH_INTERVAL = 3000;
 
+/** A failing health check takes up to two seconds more, so the page shows an outage within five. */
+const HEALTH_INTERVAL = 2000;
+
 /** An answer that is older than this is marked as outdated. */
 const MAX_ANSWER_AGE = 4500;
 
@@ -39,17 +42,19 @@ async function awaitAll(requests) {
   return Object.fromEntries(await Promise.all(entries));
 }
 
-/** Calls `load` regularly while the page is visible. Returns a function that asks for an earlier call. */
-function poll(load) {
+/**
+ * Calls `load` regularly while the page is visible. If it is slow twice in a row, it is called less often,
+ * with a pause of up to `maxBackoff`. Returns a function that asks for an earlier call.
+ */
+function poll(load, interval, maxBackoff = 0) {
   let wake;
   (async () => {
     for (let lastTook = 0; ;) {
       const woken = new Promise((done) => { wake = done; }), started = performance.now();
       // An error must not end the polling, or the page would show its last answer for ever.
       if (!document.hidden) await load().catch(reportError);
-      // A database that is slow twice in a row is queried less often.
       const took = performance.now() - started;
-      const rest = Math.max(REFRESH_INTERVAL - took, Math.min(2 * took, 2 * lastTook, REQUEST_TIMEOUT));
+      const rest = Math.max(interval - took, Math.min(2 * took, 2 * lastTook, maxBackoff));
       lastTook = took;
       await Promise.all([pause(200), Promise.race([woken, pause(rest)])]);
     }

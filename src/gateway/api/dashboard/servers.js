@@ -3,6 +3,7 @@
 let health = {}, healthCheckedAt = 0, gatewayDownSince = null;
 
 async function loadHealth() {
+  const wasDown = downServers().length;
   try {
     health = (await get('/readyz')).body;
     healthCheckedAt = performance.now();
@@ -10,6 +11,8 @@ async function loadHealth() {
   } catch {
     gatewayDownSince ??= gatewayClock();
   }
+  // Requests were slow during the outage, so the next refresh may be many seconds away.
+  if (downServers().length < wasDown) refresh();
   render();
 }
 
@@ -21,6 +24,8 @@ function knownServers() {
     impact: 'This does not affect clients that use another gateway, or the database directly.',
   }];
 }
+
+const downServers = () => knownServers().filter((server) => server.problem);
 
 function serverBadges() {
   const isOld = performance.now() - healthCheckedAt > MAX_ANSWER_AGE;
@@ -34,7 +39,7 @@ function serverBadges() {
 }
 
 function outageAlerts() {
-  return knownServers().filter((server) => server.problem).map((server) => make('div', { class: 'alert' },
+  return downServers().map((server) => make('div', { class: 'alert' },
     make('strong', { role: 'alert' }, `The ${server.role} ${server.name} is down`),
     make('div', {},
       `Since ${time(server.down_since)} (${since(server.down_since, gatewayClock())}): ${server.problem}`),

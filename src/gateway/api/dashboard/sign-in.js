@@ -26,6 +26,8 @@ function setCredential(value) {
 function rejectCredential(reason) {
   signIn = { error: credential && reason };
   setCredential('');
+  render();
+  document.getElementById('credential').focus();
 }
 
 const readsAllFences = () => !client || client.readable.includes('*');

@@ -14,7 +14,7 @@ const since = (at, now = answeredAt) => duration(Math.max(1000, now - new Date(a
 
 function time(at) {
   const date = new Date(at), isToday = date.toDateString() === new Date().toDateString();
-  return isToday ? date.toLocaleTimeString() : date.toLocaleString([], { dateStyle: 'short', timeStyle: 'short' });
+  return date.toLocaleString([], { dateStyle: isToday ? undefined : 'short', timeStyle: 'medium' });
 }
 
 /** Returns the start and the end of a period, with the date and the time zone. Without an end, it goes on. */

@@ -118,3 +118,45 @@ async fn old_data_is_marked_and_stops_moving() {
     browser.shows("postgres is down").await;
     backend.postgres.as_ref().unwrap().cont();
 }
+
+mod latency {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Returns whether the page is dimmed at any time before its second answer from now.
+    const DIMS_AGAIN: &str = "
+        const answerTimes = new Set();
+        while (answerTimes.add(receivedAt).size < 3) {
+            if (document.querySelector('.outdated')) return true;
+            await pause(50);
+        }
+        return false";
+
+    #[tokio::test]
+    async fn outage_is_shown_within_five_seconds_and_page_stays_live_after_it() {
+        let mut backend = GatewayBackend::postgres().await;
+        let client = backend.client().await;
+        client.acquire_for("billing", "10m").await;
+        let browser = Browser::open(&client).await;
+        browser.visit(&client, "/#billing").await;
+        until_fresh(&browser).await;
+
+        let postgres = backend.postgres.as_mut().unwrap();
+        postgres.shut_down().await;
+        // The worst case: the requests for the fence come before the next health check.
+        browser.run("refresh()").await;
+        eventually(Duration::from_secs(5), async || {
+            browser.text().await.contains("The database postgres is down")
+        })
+        .await;
+
+        // One refresh fails slowly, and the next one is slow, too.
+        let outage = "return gatewayClock() - new Date(downServers()[0].down_since) > 7000";
+        eventually(CONDITION_TIMEOUT, async || browser.run(outage).await == true).await;
+        postgres.restart().await;
+        until_fresh(&browser).await;
+        assert_eq!(browser.run(DIMS_AGAIN).await, false);
+        assert!(!browser.text().await.contains("is down"));
+    }
+}

@@ -4,8 +4,12 @@ use serde_json::json;
 
 use super::browser::{Browser, ENTER, ESCAPE};
 use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::etcd::EtcdLockClient,
+    in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway},
+    support::{
+        Proxy,
+        etcd::EtcdLockClient,
+        gateway::{ClientsFile, HttpClient},
+    },
 };
 
 async fn open_confirmation(browser: &Browser) {
@@ -58,7 +62,12 @@ async fn forced_release_says_what_it_will_do_and_what_it_has_done() {
             .await
             .expect(201);
         browser.shows("Acquired by next").await;
-        assert!(!browser.text().await.contains("Released by force"));
+        browser.shows("Held by next").await;
+        let text = browser.text().await;
+        assert!(
+            !text.contains("Released by force") && !text.contains("Nothing was released"),
+            "{text}"
+        );
 
         let once = || client.lease("nightly", json!({"label": "cron", "once": "1h"}));
         let token = once().await.token();
@@ -86,4 +95,44 @@ async fn forced_release_says_what_it_will_do_and_what_it_has_done() {
             once().await.expect(201);
         }
     }
+}
+
+#[tokio::test]
+async fn failed_release_keeps_its_reason() {
+    let gateway = sqlite_gateway(|config| config.allow_force_release = true).await;
+    gateway.client().acquire_for("billing", "5m").await;
+    let mut network = Proxy::start(format!("127.0.0.1:{}", gateway.port)).await;
+    let client = HttpClient::new(network.addr().port());
+    let browser = Browser::open(&client).await;
+    browser.visit(&client, "/#billing").await;
+    open_confirmation(&browser).await;
+
+    network.refuse(true).await;
+    network.cut();
+    confirm(&browser, "it hangs").await;
+    browser.shows("The gateway did not respond.").await;
+    assert_eq!(browser.focused().await, "Reason");
+    network.refuse(false).await;
+    browser.press(ENTER).await;
+    browser.shows("Forced by anonymous: it hangs").await;
+    assert!(!browser.text().await.contains("did not respond"));
+}
+
+#[tokio::test]
+async fn confirmation_is_not_offered_to_the_next_key() {
+    let admin = |name| ClientsFile::new([(name, json!({"*": ["read", "lease", "admin"]}))]);
+    let (clients, next_clients) = (admin("ada"), admin("grace"));
+    let gateway = sqlite_gateway(|config| *config = clients.config(None)).await;
+    let client = gateway.client().with_credential(clients.key("ada"));
+    client.acquire_for("billing", "5m").await;
+    let browser = Browser::open(&client).await;
+    browser.visit(&client, "/#billing").await;
+    browser.sign_in(clients.key("ada")).await;
+    open_confirmation(&browser).await;
+
+    std::fs::rename(next_clients.path(), clients.path()).unwrap();
+    browser.shows("The gateway does not accept this key").await;
+    browser.sign_in(next_clients.key("grace")).await;
+    browser.shows("Held by").await;
+    assert!(!browser.text().await.contains("End the lease"));
 }

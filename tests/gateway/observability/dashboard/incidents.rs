@@ -6,7 +6,7 @@ use serde_json::json;
 use super::browser::Browser;
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
-    support::{Backend, eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile},
+    support::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile},
 };
 
 #[tokio::test]
@@ -151,4 +151,22 @@ async fn each_incident_has_its_own_holder_and_time() {
     let rows = browser.rows("Timeline").await;
     assert!(period.is_match(&rows[0]), "{rows:?}");
     browser.assert_nothing_is_cut_off().await;
+}
+
+#[tokio::test]
+async fn times_of_earlier_days_have_seconds() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let old_lease = "select fencegate.acquire('billing', '1 h');
+        update fencegate.current_token set granted_at = '2025-12-24 12:00:37Z'";
+    Session::open(&backend.store).await.must(old_lease).await;
+    let browser = Browser::open(&client).await;
+    browser.visit(&client, "/#billing").await;
+    browser.shows("Held by").await;
+    let since = Regex::new(r"\nSince\n.*:\d\d:37\b").unwrap();
+    let text = browser.text().await;
+    assert!(since.is_match(&text), "{text}");
+    let is_cut_off =
+        "const axis = document.querySelector('.axis'); return axis.scrollWidth > axis.clientWidth";
+    assert_eq!(browser.run(is_cut_off).await, false);
 }

@@ -112,6 +112,7 @@ async fn dashboard_asks_for_a_key_and_says_what_it_may_read() {
     let browser = Browser::open(&gateway.client()).await;
     browser.sign_in("wrong").await;
     browser.shows("The gateway does not accept this key").await;
+    assert_eq!(browser.focused().await, "API key or JWT");
     browser.sign_in(clients.key("operator")).await;
     browser.shows("No lock was acquired yet.").await;
     browser
@@ -134,6 +135,12 @@ async fn dashboard_asks_for_a_key_and_says_what_it_may_read() {
         browser.shows(&format!("Signed in as {name}")).await;
     }
     browser.shows("This key may read only bill*.").await;
+    browser.visit(&worker, "/#payroll").await;
+    let reader = gateway.client().with_credential(clients.key("billing-team"));
+    let refusal = reader.get("/v1/fences/payroll").await.expect(403).json();
+    let error = refusal["detail"].as_str().unwrap();
+    browser.shows(error).await;
+    assert_eq!(browser.text().await.matches(error).count(), 1);
     browser.assert_nothing_is_cut_off().await;
 }
 

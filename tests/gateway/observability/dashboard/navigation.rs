@@ -34,3 +34,29 @@ async fn focus_and_list_stay_while_the_rows_change() {
     browser.enter("search", "order-07 ").await;
     browser.shows("1 held\norder-07").await;
 }
+
+#[tokio::test]
+async fn way_back_from_a_fence_keeps_the_place_in_the_list() {
+    let client = sqlite_client().await;
+    for n in 1..=40 {
+        client.acquire_for(&format!("order-{n:02}"), "5m").await;
+    }
+    let browser = Browser::open(&client).await;
+    browser.visit(&client, "/?list=held").await;
+    for back in ["history.back()", "document.querySelector('.title a').click()"] {
+        browser.focus(r##"a[href="#order-30"]"##).await;
+        let top = browser.run("scrollBy(0, 100); return scrollY").await;
+        browser.press(ENTER).await;
+        browser.shows("Held by").await;
+        assert_eq!(browser.run("return scrollY").await, 0);
+        browser.run(back).await;
+        browser.shows("40 held").await;
+        assert_eq!(browser.run("return scrollY").await, top);
+        assert_eq!(browser.focused().await, "order-30");
+    }
+
+    browser.click("//button[text()='Free']").await;
+    browser.shows("This list is empty.").await;
+    browser.run("history.go(-2)").await;
+    browser.shows("40 held").await;
+}
