@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { now, within } from '../lease/clock.ts'
 import { ignore, surviveErrors } from '../lease/errors.ts'
 import { credentialOf, type Credential, type CredentialOptions } from './credential.ts'
+import { HandshakeQueue } from './handshake-queue.ts'
 import { Semaphore } from './semaphore.ts'
 
 type Lane = 'acquire' | 'renew' | 'release' | 'rows' | 'wait'
@@ -55,6 +56,8 @@ export interface Request {
   lane: Lane
   timeout: number
   signal?: AbortSignal | undefined
+  /** Called when the request has a connection, after any handshake. */
+  onConnected?: () => void
 }
 
 export interface Response {
@@ -102,6 +105,9 @@ export class Gateways {
   readonly #tls: GatewayOptions['tls']
   readonly #agents = new Map<string, http.Agent>()
   readonly #renewals = new Semaphore(MAX_RENEWALS)
+  readonly #handshakes = new HandshakeQueue()
+  /** When a renewal last got a response. */
+  #renewalAnsweredAt = -Infinity
   /** The gateways whose last handshake took too long. They may only be slow, so the next one may finish. */
   readonly #slowOrigins = new Set<string>()
   /** The gateway that is asked until it fails. */
@@ -142,10 +148,25 @@ export class Gateways {
   async send(request: Request): Promise<Response> {
     if (request.lane !== 'renew') return this.#sendToCurrent(request)
     await this.#renewals.enter()
-    const response = this.#sendToCurrent(request)
+    const response = this.#sendRenewal(request)
     await within(SLOW_RENEWAL_TIME, response.catch(ignore), ignore)
     this.#renewals.leave()
     return response
+  }
+
+  async #sendRenewal(renewal: Request): Promise<Response> {
+    // With its credential, a request takes an idle connection at once, before the next request looks for one.
+    const request = { ...renewal, credential: await this.credential(renewal.timeout) }
+    const queuedAt = now()
+    return this.#handshakes.wait(() => {
+      const url = this.#urls[this.#current] as URL
+      if (hasIdleConnection(this.#agent(url, request.lane))) return this.#sendToCurrent(request)
+      // The queue has no deadline while a gateway responds. Otherwise each gateway gets one timeout.
+      if (now() - Math.max(queuedAt, this.#renewalAnsweredAt) > this.count * request.timeout) {
+        return Promise.reject(new GatewayError(`no answer from ${url.origin}: timeout`, true))
+      }
+      return this.#handshakes.connect(url, (onConnected) => this.#sendToCurrent({ ...request, onConnected }))
+    })
   }
 
   async #sendToCurrent(request: Request): Promise<Response> {
@@ -197,6 +218,7 @@ export class Gateways {
     const { response, text, sentAt } = await this.#exchange(url, path, request)
     const status = response.statusCode ?? 0
     if (status >= 500) this.unansweredAt = now()
+    if (request.lane === 'renew') this.#renewalAnsweredAt = now()
     const body = parseJson(text)
     this.#hasAnswered ||= body !== undefined
     if (status === 204 || (status < 300 && body))
@@ -218,7 +240,7 @@ export class Gateways {
   }
 
   async #exchange(url: URL, path: string, request: Request) {
-    const { method, query, token, body, lane, timeout, signal } = request
+    const { method, query, token, body, lane, timeout, signal, onConnected } = request
     const credential = request.credential ?? (await this.credential(timeout))
     const headers = {
       ...request.headers,
@@ -250,7 +272,7 @@ export class Gateways {
           hasConnected = !socket.connecting
           const connected = url.protocol === 'https:' ? 'secureConnect' : 'connect'
           timers.push(setTimeout(giveUp, timeout))
-          if (hasConnected) return
+          if (hasConnected) return onConnected?.()
           const wasSlow = this.#slowOrigins.has(url.origin)
           const connectTimer = setTimeout(() => {
             this.#slowOrigins.add(url.origin)
@@ -259,6 +281,7 @@ export class Gateways {
           timers.push(connectTimer)
           socket.prependOnceListener(connected, () => {
             hasConnected = true
+            onConnected?.()
             clearTimeout(connectTimer)
             if (now() - sentAt < CONNECT_TIMEOUT) this.#slowOrigins.delete(url.origin)
           })
@@ -284,11 +307,10 @@ export class Gateways {
     }
   }
 
-  #agent({ protocol }: URL, lane: Lane): http.Agent {
+  #agent({ origin, protocol }: URL, lane: Lane): http.Agent {
     const options = { ...this.#tls, keepAlive: true, maxSockets: LANES[lane], timeout: IDLE_TIMEOUT }
-    const agent =
-      this.#agents.get(protocol + lane) ?? new (protocol === 'https:' ? https : http).Agent(options)
-    this.#agents.set(protocol + lane, agent)
+    const agent = this.#agents.get(origin + lane) ?? new (protocol === 'https:' ? https : http).Agent(options)
+    this.#agents.set(origin + lane, agent)
     return agent
   }
 }
@@ -296,6 +318,10 @@ export class Gateways {
 /** Whether another try may help. Another gateway would find the lock held, too. */
 export function mayPass(error: unknown): error is GatewayError {
   return error instanceof GatewayError && error.retryable && error.problem !== 'lock-held'
+}
+
+function hasIdleConnection({ freeSockets }: http.Agent): boolean {
+  return Object.values(freeSockets).some((sockets) => sockets?.some(({ destroyed }) => !destroyed))
 }
 
 function sendBody(outgoing: http.ClientRequest, body: string | undefined): void {
