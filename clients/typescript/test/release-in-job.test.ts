@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { after, test } from 'node:test'
 import { drizzle } from 'drizzle-orm/node-postgres'
-import { Client, LeaseLost, unguarded, type Lease } from 'fencegate'
+import { Client, LeaseLost, LockHeld, unguarded, type Lease } from 'fencegate'
 import pg from 'pg'
 import { startServers } from './servers.js'
 import { fence, until } from './setup.js'
@@ -67,6 +67,44 @@ for (const [service, locks] of Object.entries(clients)) {
     const lease = await locks.lock(fence(), { guard: false })
     assert.equal(await lease.release(), true)
     assert.equal(await locks.holder(lease.name), undefined)
+  })
+
+  test(`${service}: the end of a lock reports what the work's own release has found`, async () => {
+    const twice = async (lease: Lease) => [await lease.release(), await lease.release()]
+    assert.deepEqual(await locks.lock(fence(), twice), [true, true])
+    assert.deepEqual(await locks.lead([fence(), fence()], twice), [true, true])
+    assert.equal(await locks.lock(fence(), (lease) => void lease.release()), undefined)
+    await assert.rejects(locks.lock(fence(), releaseAndFail), /the work failed/)
+    const passOn = async (lease: Lease) => {
+      await lease.release()
+      return locks.lock(lease.name, { guard: false })
+    }
+    assert.equal(await (await locks.lock(fence(), passOn)).release(), true)
+    const lose = async (lease: Lease) => {
+      await unguarded(() => pool.query('select fencegate.force_release($1)', [lease.name]))
+      await lease.release()
+    }
+    await assert.rejects(locks.lock(fence(), lose), LeaseLost)
+  })
+
+  test(`${service}: a job does not wait for the lock that it has released`, async () => {
+    const name = fence()
+    const options = { signal: AbortSignal.timeout(20_000) }
+    const isExplained = (error: unknown) =>
+      error instanceof LockHeld && /until its work ends/.test(error.message)
+    let next: Promise<number> | undefined
+    const { ran } = await locks.onceFor(name, DAY, async (lease) => {
+      await lease.release()
+      await assert.rejects(locks.lock(name, options, never), isExplained)
+      await assert.rejects(locks.lead(name, options, never), isExplained)
+      await assert.rejects(
+        locks.lock(fence(), () => locks.lock([fence(), name], options, never)),
+        isExplained,
+      )
+      await locks.lock(name, { limit: 2 }, () => undefined)
+      next = unguarded(() => locks.lock(name, () => 7))
+    })
+    assert.deepEqual([ran, await next], [true, 7])
   })
 
   test(`${service}: after the release, only reads and writes under another lock succeed`, async () => {

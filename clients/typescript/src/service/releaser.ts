@@ -18,7 +18,8 @@ export class Releaser {
   }
 
   /** Returns the grant with a release that goes on in the background after a transient error. */
-  repeating(grant: Grant): Grant {
+  repeating(original: Grant): Grant {
+    const grant = releasingOnce(original)
     let { deadline } = grant
     return {
       ...grant,
@@ -60,5 +61,21 @@ export class Releaser {
         if (!this.#isTransient(error)) break
       }
     }
+  }
+}
+
+/**
+ * Returns the grant with a release that keeps its result. The work may release its lease before its end does,
+ * and the server would answer the second release as if the lease was lost.
+ */
+function releasingOnce(grant: Grant): Grant {
+  let released: Promise<boolean> | undefined
+  return {
+    ...grant,
+    release: (ending) =>
+      (released ??= grant.release(ending).catch((error: unknown) => {
+        released = undefined
+        throw error
+      })),
   }
 }
