@@ -114,8 +114,8 @@ export abstract class Connections {
 
   /** Runs several commands without a deadline. Returns the server's notices, if the driver shows them. */
   abstract runScript(text: string): Promise<Notice[]>
-  /** Writes a statement to an idle connection, if there is one. */
-  abstract sendAtExit(text: string, values: Values): void
+  /** Writes these queries to an idle connection, if there is one. Each gets a transaction of its own. */
+  abstract sendAtExit(queries: readonly Query[]): void
   /** Returns a connection for the caller alone, if the driver has these. */
   abstract lend(): Promise<OwnConnection | undefined>
   abstract close(): Promise<void>
@@ -181,14 +181,25 @@ export class PgConnections extends Connections {
     return notices
   }
 
-  sendAtExit(text: string, values: Values): void {
+  sendAtExit(queries: readonly Query[]): void {
     const connection = [...this.#idle].reverse().find((idle) => !this.#suspect.has(idle))
     // Past the driver's queue, which would send only the first of several statements.
     const wire = connection?.connection
-    wire?.parse({ text })
-    wire?.bind({ values })
-    wire?.execute({})
-    wire?.sync()
+    if (!wire) return
+    const send = (text: string, values: Values = []) => {
+      wire.parse({ text })
+      wire.bind({ values })
+      wire.execute({})
+    }
+    wire.stream.cork?.()
+    for (const { text, values } of queries) {
+      send('begin isolation level read committed, read write')
+      send(text, values)
+      send('commit')
+    }
+    // Only one Sync: Postgres responds to each, and stops when a response cannot be delivered.
+    wire.sync()
+    wire.stream.uncork?.()
   }
 
   async close(): Promise<void> {

@@ -54,8 +54,14 @@ export interface Grant extends Term {
   release(ending: Ending): Promise<boolean>
   /** Ends a run through a gateway. Returns undefined if the response has no verdict. */
   endRun?(report: RunReport): Promise<Verdict | undefined>
-  /** Sends the release without waiting for anything, if it can: the process is about to end. */
-  releaseAtExit?(ending: Ending): void
+  /** Adds the release to the batch of its client, and returns that batch. */
+  releaseAtExit?(ending: Ending): ExitBatch
+}
+
+/** The releases of a client whose process is about to end. */
+export interface ExitBatch {
+  /** Sends them without waiting for anything, if it can. */
+  send(): void
 }
 
 /** Returns whether a new grant needs a renewal already. Its ttl counts from before the request. */

@@ -19,6 +19,7 @@ import { arraysOf, type Fence } from '../lease/token.ts'
 import type { Access } from '../lease/transactions.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import { FENCE_STATUS, holderIn, type FenceStatus, type Holder } from './holder.ts'
+import { ExitReleases, forEach, inBatches, releaseCall } from './release-batches.ts'
 import { RenewalBatches } from './renewal-batches.ts'
 import { Undos } from './undo.ts'
 import type { Waiter } from './waiter.ts'
@@ -74,12 +75,14 @@ export class PostgresLeases implements LeaseProvider {
   readonly #connections: Connections
   readonly #listener: Listener
   readonly #renewals: RenewalBatches
+  readonly #exitReleases: ExitReleases
   readonly #undos = new Undos()
 
   constructor(connections: Connections) {
     this.#connections = connections
     this.#listener = new Listener(connections)
     this.#renewals = new RenewalBatches(connections)
+    this.#exitReleases = new ExitReleases(connections)
   }
 
   async acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant> {
@@ -312,10 +315,7 @@ export class PostgresLeases implements LeaseProvider {
           : undefined
       },
       release: (ending) => this.#release(fences, ending),
-      releaseAtExit: (ending) => {
-        const { text, values } = forEach(fences, releaseCall(ending, true))
-        this.#connections.sendAtExit(text, values)
-      },
+      releaseAtExit: (ending) => this.#exitReleases.add(fences, ending),
     }
   }
 
@@ -328,14 +328,19 @@ export class PostgresLeases implements LeaseProvider {
       when (fencegate.refusal(fence, sha256(convert_to(token, 'UTF8')))).reason = 'stale'
       then ${call} or (fencegate.fence_state(fence)).number = split_part(token, '-', 1)::bigint
       else ${call} end`
+    const batches = inBatches(fences)
     try {
-      const { row } = await this.#connections.queryWithRetry(forEach(fences, call), forEach(fences, repeated))
-      return row[0] === 'yes'
+      let wasHeld = true
+      for (const batch of batches) {
+        const { row } = await this.#connections.queryWithRetry(forEach(batch, call), forEach(batch, repeated))
+        wasHeld &&= row[0] === 'yes'
+      }
+      return wasHeld
     } catch (error) {
       if (sqlstate(error) !== '55006') throw error
       // If this release fails too, the releaser repeats it with the same object: never as a success.
       ending.failed = true
-      await this.#connections.query(forEach(fences, releaseCall(ending, true)))
+      for (const batch of batches) await this.#connections.query(forEach(batch, releaseCall(ending, true)))
       throw new OpenTransactionError(fences.map(({ name }) => name).join(', '), error)
     }
   }
@@ -371,22 +376,4 @@ function takeoverLock(token: string): string {
 function badScheduledTime(cause: unknown): RangeError {
   const { message, hint } = cause as Error & { hint?: string }
   return new RangeError(hint ? `${message}. ${hint}` : message, { cause })
-}
-
-function releaseCall({ failed = false, unused = false }: Ending, endsWriters: boolean): string {
-  return `fencegate.release(fence, token, ${endsWriters}, ${unused}, failed => ${failed})`
-}
-
-/** A statement that evaluates `condition` for each `fence` and `token`, and returns `yes` if all are true. */
-function forEach(fences: readonly Fence[], condition: string): Query {
-  const [only] = fences
-  // Programs can tell their driver to return booleans in another form.
-  if (only && fences.length === 1) {
-    const text = `select case when ${condition} then 'yes' end
-      from (select $1::text, $2::text) held(fence, token)`
-    return { text, values: [only.name, only.token], lane: 'release' }
-  }
-  const text = `select case when bool_and(${condition}) then 'yes' end
-    from unnest($1::text::text[], $2::text::text[]) held(fence, token)`
-  return { text, values: arraysOf(fences), lane: 'release' }
 }

@@ -1,7 +1,7 @@
 /** One timer for all leases of the process. It does not keep the process alive, and an exit releases them. */
 import { now } from '../lease/clock.ts'
 import { unguarded } from '../lease/context.ts'
-import { ignore } from '../lease/errors.ts'
+import { OpenTransactionError, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
 
 /** Often, because timers stop while the machine sleeps. */
@@ -60,12 +60,24 @@ function renewDue(): void {
 
 /** The event loop has nothing left to do. */
 function releaseAll(): void {
-  for (const lease of leases) lease.release(endingAtExit(lease, process.exitCode)).catch(ignore)
+  const releases = [...leases].map((lease) => lease.release(endingAtExit(lease, process.exitCode)))
+  void Promise.allSettled(releases).then(warnOfUnreleased)
+}
+
+function warnOfUnreleased(releases: readonly PromiseSettledResult<boolean>[]): void {
+  const errors = releases
+    .flatMap((release) => (release.status === 'rejected' ? [release.reason as unknown] : []))
+    .filter((error) => !(error instanceof OpenTransactionError))
+  if (errors.length === 0) return
+  warn(
+    `could not release ${errors.length} leases at the exit, so they last until they expire: ${String(errors[0])}`,
+  )
 }
 
 /** After `process.exit` or an uncaught error, nothing can be awaited any more. */
 function releaseAllAtExit(code: number): void {
-  for (const lease of leases) lease.releaseAtExit(endingAtExit(lease, code))
+  const batches = new Set([...leases].map((lease) => lease.releaseAtExit(endingAtExit(lease, code))))
+  for (const batch of batches) batch?.send()
 }
 
 function endingAtExit(lease: Lease, exitCode: unknown): { failed: boolean } {
