@@ -55,10 +55,26 @@ export class JobSkipped extends Error {
   }
 }
 
+/** The arguments of `fencegate.share`. */
+export interface ShareRequest {
+  slot: string
+  total: number
+  held: number
+  candidates: readonly string[]
+}
+
+export interface ShareAdvice {
+  /** How many fences the member should hold. Null while its slot does not count. */
+  quota: number | null
+  /** The candidates that it should acquire. */
+  free: readonly string[]
+}
+
 export interface LeaseProvider {
   /** Waits for the locks, and throws LockHeld after `waiter.remaining`. An abort leaves none of them held. */
   acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant>
   holder(name: string): Promise<Holder | undefined>
+  share(request: ShareRequest): Promise<ShareAdvice>
   /** Returns whether an acquisition since then may have been granted, although its caller got no lease. */
   hasLostAnswerSince(time: number): boolean
   /** Returns whether this is the fence's current token. */

@@ -13,6 +13,8 @@ import {
   LONGEST_SILENCE,
   type LeaseProvider,
   type LeaseRequest,
+  type ShareAdvice,
+  type ShareRequest,
 } from './acquisition.ts'
 import { holderIn, type FenceStatus, type Holder } from './holder.ts'
 import { Undos } from './undo.ts'
@@ -87,6 +89,12 @@ export class GatewayLeases implements LeaseProvider {
       if (isProblem(error, ['fence-not-found'])) return undefined
       throw error
     }
+  }
+
+  async share({ slot, ...body }: ShareRequest): Promise<ShareAdvice> {
+    const request = { method: 'POST', path: `${pathOf(slot)}/share`, body, timeout: REQUEST_TIMEOUT }
+    const response = await this.#gateways.repeat(() => ({ ...request, lane: 'acquire' }))
+    return response.body as unknown as ShareAdvice
   }
 
   hasLostAnswerSince(time: number): boolean {

@@ -5,7 +5,13 @@
 import { LockHeld } from '../lease/errors.ts'
 import { ENDLESS, type Grant } from '../lease/grant.ts'
 import { isToken, type Fence } from '../lease/token.ts'
-import { JobSkipped, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import {
+  JobSkipped,
+  type LeaseProvider,
+  type LeaseRequest,
+  type ShareAdvice,
+  type ShareRequest,
+} from './acquisition.ts'
 import type { Holder } from './holder.ts'
 import type { Waiter } from './waiter.ts'
 
@@ -48,6 +54,10 @@ export class OuterLeases implements LeaseProvider {
 
   holder(name: string): Promise<Holder | undefined> {
     return this.#provider.holder(name)
+  }
+
+  share(request: ShareRequest): Promise<ShareAdvice> {
+    return this.#provider.share(request)
   }
 
   hasLostAnswerSince(time: number): boolean {

@@ -17,7 +17,15 @@ import {
 import { refusalReason } from '../lease/refusal-reasons.ts'
 import { arraysOf, type Fence } from '../lease/token.ts'
 import type { Access } from '../lease/transactions.ts'
-import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import {
+  heldBy,
+  JobSkipped,
+  LONGEST_SILENCE,
+  type LeaseProvider,
+  type LeaseRequest,
+  type ShareAdvice,
+  type ShareRequest,
+} from './acquisition.ts'
 import { FENCE_STATUS, holderIn, type FenceStatus, type Holder } from './holder.ts'
 import { ExitReleases, forEach, inBatches, releaseCall } from './release-batches.ts'
 import { RenewalBatches } from './renewal-batches.ts'
@@ -46,6 +54,9 @@ const HOLDERS = `select json_agg(holder)::text from (
 
 const LEFT_OPEN = `select max(fencegate.left_open(fence, token, waits_for_readers => false))
   from unnest($1::text::text[], $2::text::text[]) held(fence, token)`
+
+const SHARE = `select to_json(advice)::text
+  from fencegate.share($1, $2::text::int, $3::text::int, $4::text::text[]) advice`
 
 const END_RUN = `select verdict, reason, detail, current_setting('synchronous_standby_names')
   from fencegate.end_run($1, $2,
@@ -243,6 +254,12 @@ export class PostgresLeases implements LeaseProvider {
       lane: 'acquire',
     })
     return typeof row[0] === 'string' ? holderIn(JSON.parse(row[0]) as FenceStatus) : undefined
+  }
+
+  async share({ slot, total, held, candidates }: ShareRequest): Promise<ShareAdvice> {
+    const values = [slot, String(total), String(held), arrayOf(candidates)]
+    const { row } = await this.#connections.queryWithRetry({ text: SHARE, values, lane: 'acquire' })
+    return JSON.parse(String(row[0])) as ShareAdvice
   }
 
   hasLostAnswerSince(time: number): boolean {
