@@ -10,18 +10,24 @@ import { startProxy } from './proxy.js'
 import { startServers } from './servers.js'
 import { fence, isPaid, one, other, startProgram, steal, until, url } from './setup.js'
 
+const servers = await startServers('etcd', '--secure')
 const pool = new pg.Pool({ connectionString: url })
 const locks = new Client(pool)
-after(() => Promise.all([pool.end(), locks.close()]))
+after(() => Promise.all([pool.end(), locks.close(), servers.stop()]))
 
 const PAY = 'update invoice set paid = true where id = 1'
 const namesOf = (prefix: string, length: number) => Array.from({ length }, (_, n) => `${prefix}:${n}`)
 const countHeld = (prefix: string) =>
   one<number>('select count(*)::int from fencegate.fences where starts_with(name, $1) and held', [prefix])
+/** Returns how many transactions have released these fences. */
+const countReleases = (prefix: string) =>
+  one<number>(
+    'select count(distinct xmin::text)::int from fencegate.current_token where starts_with(name, $1)',
+    [prefix],
+  )
 const renew = (lease: Lease) => (lease as unknown as { renew(): Promise<boolean> }).renew()
 
 test('after the death of a gateway, renewals make one handshake at a time', async (t) => {
-  const servers = await startServers('etcd', '--secure')
   const first = await startProxy(t, servers.GATEWAY_URL)
   const second = await startProxy(t, servers.OTHER_GATEWAY_URL)
   const locks = new Client(undefined, {
@@ -29,7 +35,7 @@ test('after the death of a gateway, renewals make one handshake at a time', asyn
     apiKey: servers.GATEWAY_API_KEY,
     tls: { ca: readFileSync(servers.GATEWAY_CA) },
   })
-  t.after(() => locks.close().then(servers.stop))
+  t.after(() => locks.close())
   const leases = await Promise.all(namesOf(fence(), 70).map((name) => locks.lock(name, { ttl: 600_000 })))
   first.cut(true)
   assert.equal(await renew(leases[0] as Lease), false)
@@ -54,11 +60,10 @@ test('after the death of a gateway, renewals make one handshake at a time', asyn
 })
 
 test('renewals that wait for a handshake fail together if it hangs', async (t) => {
-  const servers = await startServers('etcd', '--secure')
   const proxy = await startProxy(t, servers.GATEWAY_URL)
   const tls = { ca: readFileSync(servers.GATEWAY_CA) }
   const locks = new Client(undefined, { gateway: proxy.url, apiKey: servers.GATEWAY_API_KEY, tls })
-  t.after(() => locks.close().then(servers.stop))
+  t.after(() => locks.close())
   const leases = await Promise.all(namesOf(fence(), 70).map((name) => locks.lock(name, { ttl: 8000 })))
   proxy.swallowAll()
   // One after the other, they would take more than two minutes.
@@ -97,9 +102,7 @@ test('a lock of many fences is released in batches, also beside an open write', 
   const names = namesOf(prefix, 250)
   const tokens = await locks.lock(names, (lease) => pool.query(PAY).then(() => lease.tokens))
   assert.deepEqual(Object.keys(tokens), names)
-  const transactions = `select count(distinct xmin::text)::int from fencegate.current_token
-    where starts_with(name, $1) and holder is null`
-  assert.deepEqual([await countHeld(prefix), await one(transactions, [prefix])], [0, 3])
+  assert.deepEqual([await countHeld(prefix), await countReleases(prefix)], [0, 3])
 
   const writer = new pg.Client({ connectionString: url })
   await writer.connect()
@@ -119,6 +122,7 @@ for (const ending of ['', 'process.exit(0)']) {
     const program = startProgram(t, source)
     assert.deepEqual([await program.exit, program.output], [0, ''])
     await until(async () => (await countHeld(prefix)) === 0)
+    assert.equal(await countReleases(prefix), 4)
   })
 }
 

@@ -20,7 +20,7 @@ interface Servers {
 const LONG_TTL = 600_000
 const SHORT_TTL = 4000
 const services: Record<string, Servers> = { Postgres: { DATABASE_URL: url }, etcd, ZooKeeper: zookeeper }
-const stopOf = ({ signal }: Lease) => (signal.aborted ? Promise.resolve() : once(signal, 'abort'))
+const stopOf = async ({ signal }: Lease) => signal.aborted || once(signal, 'abort')
 
 /** A group with a table of its own, to which each step adds a row. */
 async function startFleet(t: TestContext, servers: Servers, size: number) {

@@ -60,6 +60,8 @@ export interface Grant extends Term {
 
 /** The releases of a client whose process is about to end. */
 export interface ExitBatch {
+  /** Sends them, and returns a promise for each fence. */
+  release(): Promise<unknown>[]
   /** Sends them without waiting for anything, if it can. */
   send(): void
 }

@@ -14,7 +14,7 @@ export function inBatches(fences: readonly Fence[]): Fence[][] {
   )
 }
 
-/** Postgres stops once it notices that the process is gone. So one request has to release all leases. */
+/** Collects the leases of a client at the exit. One at a time, they would delay it, or stay held. */
 export class ExitReleases implements ExitBatch {
   readonly #connections: Connections
   readonly #fencesByCall = new Map<string, Fence[]>()
@@ -31,12 +31,23 @@ export class ExitReleases implements ExitBatch {
     return this
   }
 
+  release(): Promise<unknown>[] {
+    return this.#takeBatches().flatMap(({ fences, query }) => {
+      const reply = this.#connections.queryWithRetry(query)
+      return fences.map(() => reply)
+    })
+  }
+
   send(): void {
-    const queries = [...this.#fencesByCall].flatMap(([call, fences]) =>
-      inBatches(fences).map((batch) => forEach(batch, call)),
-    )
+    this.#connections.sendAtExit(this.#takeBatches().map(({ query }) => query))
+  }
+
+  #takeBatches(): { fences: Fence[]; query: Query }[] {
+    const groups = [...this.#fencesByCall]
     this.#fencesByCall.clear()
-    this.#connections.sendAtExit(queries)
+    return groups.flatMap(([call, all]) =>
+      inBatches(all).map((fences) => ({ fences, query: forEach(fences, call) })),
+    )
   }
 }
 

@@ -2,6 +2,7 @@
 import { now } from '../lease/clock.ts'
 import { unguarded } from '../lease/context.ts'
 import { OpenTransactionError, warn } from '../lease/errors.ts'
+import type { ExitBatch } from '../lease/grant.ts'
 import type { Lease } from '../lease/lease.ts'
 
 /** Often, because timers stop while the machine sleeps. */
@@ -60,11 +61,12 @@ function renewDue(): void {
 
 /** The event loop has nothing left to do. */
 function releaseAll(): void {
-  const releases = [...leases].map((lease) => lease.release(endingAtExit(lease, process.exitCode)))
-  void Promise.allSettled(releases).then(warnOfUnreleased)
+  const batched = collectBatches(process.exitCode).flatMap((batch) => batch.release())
+  const others = [...leases].map((lease) => lease.release(endingAtExit(lease, process.exitCode)))
+  void Promise.allSettled([...batched, ...others]).then(warnOfUnreleased)
 }
 
-function warnOfUnreleased(releases: readonly PromiseSettledResult<boolean>[]): void {
+function warnOfUnreleased(releases: readonly PromiseSettledResult<unknown>[]): void {
   const errors = releases
     .flatMap((release) => (release.status === 'rejected' ? [release.reason as unknown] : []))
     .filter((error) => !(error instanceof OpenTransactionError))
@@ -76,8 +78,14 @@ function warnOfUnreleased(releases: readonly PromiseSettledResult<boolean>[]): v
 
 /** After `process.exit` or an uncaught error, nothing can be awaited any more. */
 function releaseAllAtExit(code: number): void {
-  const batches = new Set([...leases].map((lease) => lease.releaseAtExit(endingAtExit(lease, code))))
-  for (const batch of batches) batch?.send()
+  for (const batch of collectBatches(code)) batch.send()
+}
+
+/** Only the leases that no batch can release remain in `leases`. */
+function collectBatches(exitCode: unknown): ExitBatch[] {
+  return [
+    ...new Set([...leases].flatMap((lease) => lease.releaseAtExit(endingAtExit(lease, exitCode)) ?? [])),
+  ]
 }
 
 function endingAtExit(lease: Lease, exitCode: unknown): { failed: boolean } {
