@@ -33,6 +33,11 @@ let endOfLead
 let endOfCrowd
 let lastError = ''
 let leaderState = 'stopped'
+/** @type {string[]} */
+let sharedNames = []
+let runningCalls = 0
+/** @type {string | undefined} */
+let endOfShare
 // A leader keeps the process alive until it is told to stop.
 const shutdown = new AbortController()
 let interruption = new AbortController()
@@ -187,6 +192,21 @@ const leaderWorks = {
     for (; ; await setTimeout(100, undefined, { signal })) await pool.query(UPDATE, [1, Object.keys(tokens)])
   },
   fails: () => Promise.reject(Object.assign(new Error('connect ECONNREFUSED'), { code: 'ECONNREFUSED' })),
+}
+
+/** @param {Lease} lease */
+function step({ name }) {
+  return pool.query('update behaviour set value = value + 1 where fence = $1', [name])
+}
+
+/** @type {Record<string, (lease: Lease) => Promise<unknown>>} */
+const sharedWorks = {
+  waits: (own) => untilStopped(own).then(() => step(own)),
+  fails: (own) => (own.name === sharedNames[0] ? Promise.reject(new WorkFailed()) : sharedWorks.waits(own)),
+  returns: step,
+  async deaf(own) {
+    for (; ; await setTimeout(100, undefined, { ref: false })) await step(own)
+  },
 }
 
 /** @type {Record<string, (...words: string[]) => Promise<string>>} */
@@ -350,6 +370,33 @@ const commands = {
 
   async work() {
     return leaderState
+  },
+
+  async names(...names) {
+    sharedNames = names
+    return 'set'
+  },
+
+  async share(ttl, group, work) {
+    const names = () => (sharedNames[0] === 'fail' ? Promise.reject(new WorkFailed()) : sharedNames)
+    const sharing = locks.share(group, names, { ttl: Number(ttl), signal: shutdown.signal }, (own) => {
+      runningCalls++
+      return sharedWorks[work](own).finally(() => runningCalls--)
+    })
+    void sharing.then(
+      () => (endOfShare = 'ended'),
+      () => (endOfShare = 'failed'),
+    )
+    return 'started'
+  },
+
+  async owned() {
+    return endOfShare ?? String(runningCalls)
+  },
+
+  async unshare() {
+    shutdown.abort()
+    return 'stopping'
   },
 }
 

@@ -139,6 +139,7 @@ SHARING = FOLDER / "sharing.txt"
 SHARING_CLIENTS = [
     "python",
     "rust",
+    "typescript",
 ]
 TABLES = [OUTCOMES, FOLDER / "situations.txt", FOLDER / "guards.txt"]
 if "GATEWAY_URL" not in os.environ:  # Otherwise the client's own connections carry no acquisitions.
