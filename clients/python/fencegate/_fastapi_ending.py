@@ -28,7 +28,8 @@ from . import _fastapi_internals as internals
 from ._fastapi_internals import Exit, Exits
 from ._fastapi_state import keeping_readable
 from ._lease.context import leaving_out
-from ._lease.errors import Error, is_database_error
+from ._lease.errors import Error, is_database_error, logger
+from ._lease.errors import message as error_message
 from ._lease.lease import Lease
 from ._service.uncommitted import has_open_write
 from ._threads import wait_in_thread
@@ -48,6 +49,7 @@ class Ending:
         # Closes the sessions that were opened again for a middleware.
         self._cleanup = AsyncExitStack()
         self._held_back: list[Callable[[], Any]] = []
+        self._has_sent_status = False
         self._has_responded = False
         self._has_failed_after_commit = False
         exits.call_before_response(self._prepare_response)
@@ -98,7 +100,16 @@ class Ending:
     async def _end_dependencies_after_response(self, *error: Any) -> bool:
         if error[0] is not None or not self._held_back:
             return await self._end_dependencies(*error)
-        late_error = await self._end_dependencies_before_response()
+        try:
+            late_error = await self._end_dependencies_before_response()
+        except Exception as failure:
+            # Behind `@app.middleware("http")`, the server would log only that the body is too short.
+            if self._has_sent_status:
+                path = self._scope["route"].path
+                logger.error(
+                    "the route %s has failed after it sent its status: %s", path, error_message(failure)
+                )
+            raise
         for send in self._held_back:
             await send()
         if late_error:
@@ -151,6 +162,7 @@ class Ending:
             if self._held_back or (is_end and not self._has_responded and await self._has_pending_write()):
                 self._held_back.append(functools.partial(send, message))
                 return
+            self._has_sent_status = True
             self._has_responded |= is_end
             await send(message)
 
