@@ -100,6 +100,36 @@ class OnceTest {
   }
 
   @Test
+  void jobThatClosesItsOwnLeaseStaysGuardedAndRenewed() throws Exception {
+    String table = invoices();
+    var options = LockOptions.defaults().withTtl(Duration.ofSeconds(3));
+    String isRenewed =
+        "select expires_at > granted_at + ttl + '10 ms' from fencegate.fences where name = '%s'";
+    try (var connection = LOCKS.guard(new DriverManagerDataSource(URL)).getConnection()) {
+      Job<Exception> stale =
+          lease -> {
+            lease.close();
+            steal(lease.name());
+            pay(connection, table, 1);
+          };
+      lossIn(assertThrows(Exception.class, () -> LOCKS.onceFor(name(), DAY, stale)));
+      assertEquals(List.of(), paid(table));
+
+      Job<Exception> healthy =
+          lease -> {
+            lease.close();
+            eventually(() -> (Boolean) sql(isRenewed, fence));
+            pay(connection, table, 2);
+            assertThrows(IllegalStateException.class, () -> LOCKS.lock(fence));
+          };
+      assertEquals(RAN, LOCKS.onceFor(fence, DAY, options, healthy));
+      assertFalse(isHeld(fence));
+      pay(connection, table, 3);
+    }
+    assertEquals(List.of(2, 3), paid(table));
+  }
+
+  @Test
   void jobThatGivesUpInAnOutageHasFailedEvenIfItsLeaseIsRenewedLater() throws Exception {
     var isDown = new AtomicBoolean(true);
     var connects = new AtomicInteger();
