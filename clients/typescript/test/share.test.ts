@@ -214,6 +214,22 @@ describe('share', { concurrency: true }, () => {
     assert.deepEqual([tokens.size, new Set(await fleet.failures())], [1, new Set([failing])])
   })
 
+  test('a poll during the release of failed work does not cancel its pause', async (t) => {
+    const warnings = warningsOf(t)
+    const fleet = await startFleet(t, postgres, 1)
+    let polls = 0
+    const work = async (lease: Lease) => {
+      await lease.release({ failed: true })
+      const end = polls + 2
+      await until(() => polls >= end || lease.signal.aborted)
+      throw new Error('the tenant is down')
+    }
+    fleet.join('a', work, { names: () => (polls++, fleet.names) })
+    const warning = () => warnings.find((text) => text.includes(fleet.group))
+    await until(warning)
+    assert.match(String(warning()), /restarts in 1000 ms/)
+  })
+
   test('work that ignores its stop loses the fence, and delays a stop by only one ttl', async (t) => {
     const fleet = await startFleet(t, postgres, 2)
     const errors: unknown[] = []

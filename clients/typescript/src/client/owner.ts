@@ -33,9 +33,9 @@ export class Owner {
     this.#settings = settings
   }
 
-  /** True also during the pause after a failure. Otherwise failing work would push healthy fences out. */
+  /** True also during the release and the pause after a failure. A new owner would retry at once. */
   get isActive(): boolean {
-    return !this.#hasEnded && !(this.#lease && isOver(this.#lease))
+    return !this.#hasEnded && !this.#lease?.ownSignal.aborted
   }
 
   /** Tells the work to stop. It can write until it returns, or until another member has the fence. */
