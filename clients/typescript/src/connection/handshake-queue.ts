@@ -30,7 +30,7 @@ export class HandshakeQueue {
     })
   }
 
-  /** Calls `send`, which opens a connection to this gateway. Returns undefined if it is too early for that. */
+  /** Calls `send`, which opens a connection to this gateway. Returns undefined if it must wait. */
   connect<T>(gateway: URL, send: (onConnected: () => void) => Promise<T>): Promise<T> | undefined {
     if (this.#busy.has(gateway)) return undefined
     this.#busy.add(gateway)

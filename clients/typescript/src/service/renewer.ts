@@ -71,9 +71,7 @@ function warnOfUnreleased(releases: readonly PromiseSettledResult<unknown>[]): v
     .flatMap((release) => (release.status === 'rejected' ? [release.reason as unknown] : []))
     .filter((error) => !(error instanceof OpenTransactionError))
   if (errors.length === 0) return
-  warn(
-    `could not release ${errors.length} leases at the exit, so they last until they expire: ${String(errors[0])}`,
-  )
+  warn(`could not release ${errors.length} leases at the exit, so they must expire: ${String(errors[0])}`)
 }
 
 /** After `process.exit` or an uncaught error, nothing can be awaited any more. */
