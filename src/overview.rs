@@ -2,7 +2,11 @@
 //!
 //! `GET /v1/troubles` returns it, and the dashboard and `fencegate status` show it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 #[cfg(feature = "gateway")]
@@ -13,12 +17,13 @@ use crate::{
     error::Error,
     fence::{
         Fence, JobStatus, Listing, LostProtection, NameFilter, ProtectedTable, TableRefusal, TroubledFence,
+        rejections::StoredRejection,
     },
     http_api::{FenceInfo, RejectionInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
     lease::Locks,
 };
 
-/// For how many of the longest held fences a lock service is queried. Each of them costs a request.
+/// For how many of the longest held fences a lock service is queried.
 const MAX_QUERIED_LOCKS: u32 = 1_000;
 
 /// Describes a holder that uses the same lock service, but another database.
@@ -49,9 +54,14 @@ pub struct Overview {
     #[serde(default)]
     pub protected_table_count: u64,
     /// The latest write that a protected table has refused, however long ago. The query does not filter it.
-    /// Absent if there is none, or if the client may not see that table.
+    /// Absent if there is none among the tables that the client may see.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_refusal: Option<TableRefusalInfo>,
+    /// The latest write that each protected table has refused, however long ago, newest first. A refusal can
+    /// be missing if that of another table has followed it within seconds, or while no gateway ran. `search`
+    /// matches a table's name or its fences, and `prefix` does not apply. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub table_refusals: Vec<TableRefusalInfo>,
     /// The jobs, overdue and failed ones first. Null unless the database is Postgres.
     pub jobs: Option<Vec<JobInfo>>,
     /// The number of jobs, including those beyond the limit, up to 10,000. Retired jobs do not count.
@@ -69,6 +79,10 @@ pub struct Overview {
     pub held_count: u64,
     /// The fences that had trouble in the last 24 hours, newest first.
     pub troubles: Vec<TroubleInfo>,
+    /// Like `troubles`, but only for leases, so that refused writes do not push them out. Absent if there are
+    /// none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub troubled_leases: Vec<TroubleInfo>,
     /// The newest refused write of each fence in the last 24 hours, newest first. Writes that a table in
     /// report mode has accepted come last. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -86,7 +100,7 @@ pub struct ClientInfo {
 }
 
 /// A write that a protected table has refused.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema))]
 pub struct TableRefusalInfo {
     /// When it was refused, as RFC 3339 in whole seconds.
@@ -97,6 +111,10 @@ pub struct TableRefusalInfo {
     pub fence: Option<String>,
     /// `stale`, `not-renewed`, `missing` or `truncate`.
     pub reason: String,
+    /// The fences whose jobs under `fencegate run` were running with a lost lease at that time, so that the
+    /// write may have been theirs. Absent if there are none, or if the table has a `fence`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_fences: Vec<String>,
 }
 
 /// A job, and whether it has run.
@@ -137,7 +155,8 @@ pub struct TroubleInfo {
 
 impl Overview {
     /// Reads up to `limit` entries of each list from the database. The future `servers` checks the servers'
-    /// health at the same time.
+    /// health at the same time. The refusals of tables are not limited: see
+    /// [`Overview::select_table_refusals`].
     pub async fn read(
         locks: &Locks,
         filter: &NameFilter,
@@ -151,14 +170,14 @@ impl Overview {
             let without_token = locks.fences().jobs_without_token(filter, limit).await?;
             let holders = read_holders(locks, filter, limit).await?;
             let refusals = locks.fences().recent_rejections(filter, limit).await?;
-            let table_refusal = locks.fences().latest_table_refusal().await?;
-            Ok::<_, Error>((jobs, troubles, without_token, holders, refusals, table_refusal))
+            let by_tables = locks.fences().table_refusals(u32::MAX).await?;
+            Ok::<_, Error>((jobs, troubles, without_token, holders, refusals, by_tables))
         };
         let (servers, lists) = futures::future::join(servers, lists).await;
-        let (jobs, troubles, without_token, holders, refusals, table_refusal) = lists?;
+        let (jobs, troubles, without_token, holders, refusals, by_tables) = lists?;
         Ok(Self {
             servers,
-            table_refusal: table_refusal.map(TableRefusalInfo::from),
+            table_refusals: by_tables.into_iter().map(TableRefusalInfo::from).collect(),
             job_count: jobs.as_ref().map_or(0, |jobs| jobs.total),
             jobs_by_state: jobs
                 .as_ref()
@@ -168,11 +187,55 @@ impl Overview {
             jobs_without_token: without_token.iter().map(ToString::to_string).collect(),
             held_count: holders.total,
             fences: holders.first.into_iter().map(FenceInfo::from).collect(),
-            troubles: troubles.into_iter().map(TroubleInfo::from).collect(),
+            troubles: newest_troubles(&troubles, &refusals, limit),
+            troubled_leases: troubles.into_iter().map(TroubleInfo::from).collect(),
             refusals: refusals.into_iter().map(RejectionInfo::from).collect(),
             ..Self::default()
         })
     }
+
+    /// Keeps the refusals of the tables whose fence passes `is_shown`, and takes `table_refusal` from them.
+    /// Of those, the list keeps the first `limit` whose table or fences contain `search`.
+    pub fn select_table_refusals(
+        &mut self,
+        is_shown: impl Fn(Option<&str>) -> bool,
+        search: &str,
+        limit: u32,
+    ) {
+        let refusals = &mut self.table_refusals;
+        refusals.retain(|refusal| is_shown(refusal.fence.as_deref()));
+        self.table_refusal = refusals.first().cloned();
+        let search = search.to_ascii_lowercase();
+        refusals.retain(|refusal| {
+            let mut names = refusal
+                .table
+                .iter()
+                .chain(&refusal.fence)
+                .chain(&refusal.lost_fences);
+            search.is_empty() || names.any(|name| name.to_ascii_lowercase().contains(&search))
+        });
+        refusals.truncate(limit as usize);
+    }
+}
+
+/// Merges the troubled leases and the refused writes, and returns the newest trouble of up to `limit` fences.
+fn newest_troubles(leases: &[TroubledFence], refusals: &[StoredRejection], limit: u32) -> Vec<TroubleInfo> {
+    let leases = leases
+        .iter()
+        .map(|lease| (lease.at, lease.fence.as_str(), lease.trouble.as_str()));
+    let refusals = refusals
+        .iter()
+        .map(|refusal| (refusal.at, refusal.fence.as_str(), "refused"));
+    let mut troubles: Vec<_> = leases.chain(refusals).collect();
+    troubles.sort_by_key(|(at, ..)| Reverse(*at));
+    let mut listed = HashSet::new();
+    troubles.retain(|(_, fence, _)| listed.insert(*fence));
+    let describe = |(at, fence, trouble): (_, &str, &str)| TroubleInfo {
+        fence: fence.into(),
+        at: rfc3339(at),
+        trouble: trouble.into(),
+    };
+    troubles.into_iter().take(limit as usize).map(describe).collect()
 }
 
 /// Returns the fences in use, without those whose locks the lock service knows to have ended.
@@ -187,12 +250,18 @@ async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<
     let awaited = locks.locally_awaited_fences();
     let mut holders = locks.fences().longest_held(filter, &awaited, searched).await?;
     let fences = &mut holders.first;
-    let not_searched = holders.total.saturating_sub(count_held(fences));
+    let order = |fence: &Fence| (!fence.is_held, fence.waiting.unwrap_or(0) == 0);
+    let mut not_described = holders.total.saturating_sub(count_held(fences));
+    // If the service can count all queues at once, only the fences that are shown cost a request each.
+    if fences.len() > limit as usize && locks.update_queue_lengths(fences).await {
+        fences.sort_by_key(order);
+        not_described += count_held(&fences.split_off(limit as usize));
+    }
     locks.describe_fences(fences).await;
-    holders.total = count_held(fences) + not_searched;
+    holders.total = count_held(fences) + not_described;
 
     fences.retain(|fence| fence.is_held || fence.reserved_for.is_some());
-    fences.sort_by_key(|fence| (!fence.is_held, fence.waiting.unwrap_or(0) == 0));
+    fences.sort_by_key(order);
     fences.truncate(limit as usize);
     Ok(holders)
 }
@@ -286,6 +355,7 @@ impl From<TableRefusal> for TableRefusalInfo {
             table: refusal.table,
             fence: refusal.fence,
             reason: refusal.reason,
+            lost_fences: refusal.lost_fences,
         }
     }
 }

@@ -203,6 +203,8 @@ as $$
         ('complete_run', 'fence,hash'),
         ('condition_column', 'relation,trigger'),
         ('copied_protections', ''),
+        ('copied_refusal', null),
+        ('copy_table_refusal', 'fence,number'),
         ('count_waiters', 'fence'),
         ('create_triggers', 'target,fence,fence_column,mode,operations'),
         ('current_token', null),
@@ -320,6 +322,7 @@ as $$
         ('new_version', ''),
         ('newest_hash', ''),
         ('note_protected_schemas', ''),
+        ('note_waiting_run', 'fence,nonce,waits'),
         ('nothing_to_check_at', ''),
         ('number_floor', null),
         ('open_access', 'hash'),
@@ -429,6 +432,7 @@ as $$
         ('suspend_waiter', 'fence,nonce'),
         ('table_code', 'relation'),
         ('table_name_hash', 'relation'),
+        ('table_refusals', 'max_tables'),
         ('tables_in_schema', 'schema'),
         ('tables_under', 'view'),
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
@@ -446,9 +450,11 @@ as $$
         ('trigger_changes', 'target,fence,fence_column,mode,operations'),
         ('trigger_suffix', 'relation'),
         ('troubled_fences', null),
+        ('troubled_leases', ''),
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
         ('type_parts', 'types'),
+        ('uncopied_refusal', ''),
         ('unfenced_tables', 'fence,writer'),
         ('uninstall', 'delete_records,force'),
         ('unprotect', 'target'),
@@ -1400,6 +1406,22 @@ $file$)
 -- finds its slot by that, without computing a token for each of the others.
 alter table fencegate.current_token add column if not exists slot_request uuid;
 $file$)
+,(20270108000164, 'create copied refusal',
+  'f3aac9a9e57ffe72d28aec5690eaea8c0128f05e422c3f886fea89b355d93f5ff389d00a3887efe46acfd12a6bd33ad2', $file$
+-- The sequence table_refusal has room for one refusal, so fencegate.copy_table_refusal copies it here.
+create table if not exists fencegate.copied_refusal (
+    -- See fencegate.table_name_hash.
+    table_hash  bigint primary key,
+    -- In whole seconds. Within a second, `copied_at` gives the order.
+    at          timestamptz not null,
+    reason      text not null,
+    copied_at   timestamptz not null default clock_timestamp(),
+    -- The fences whose jobs under `fencegate run` were running with a lost lease at that time.
+    lost_fences text[] not null default '{}'
+);
+
+comment on table fencegate.copied_refusal is 'The latest write that each protected table has refused.';
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1774,7 +1796,9 @@ begin
         return null;
     end if;
     return (select count(*) from fencegate.waiter w
-             where w.fence in (count_waiters.fence collate "C", fencegate.slot_queue(count_waiters.fence))
+             where w.fence in (count_waiters.fence collate "C", fencegate.slot_queue(count_waiters.fence),
+                               -- See fencegate.note_waiting_run.
+                               count_waiters.fence || '/runs')
                and w.expires_at > clock_timestamp());
 end;
 $$;
@@ -1992,6 +2016,7 @@ create or replace function fencegate.end_writers(holder bytea, seen fencegate.cu
 as $$
 declare
     key bigint := fencegate.token_lock(holder);
+    fence text := fencegate.fence_of_token(holder);
     pause interval := least('500 ms', nullif(current_setting('statement_timeout'), '0')::interval / 8);
     give_up timestamptz := clock_timestamp() + 7 * pause;
     end_all timestamptz := clock_timestamp() + 4 * pause;
@@ -2019,17 +2044,21 @@ begin
                 -- wait for the takeover, so that it reports the lease as lost.
                 perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
                 if pg_terminate_backend(writer) then
-                    raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;
+                    raise log 'fencegate: ended session %, which still wrote under a lease that is over, '
+                              'of the fence "%"', writer, fence;
                 end if;
             exception when insufficient_privilege then
                 if session_user <> current_user
                    and pg_has_role(session_user, (select a.usesysid from pg_stat_get_activity(writer) a), 'usage') then
+                    raise log 'fencegate: session % still writes under a lease that is over, of the fence '
+                              '"%": the role % will end it', writer, fence, session_user;
                     raise exception 'the last holder''s transaction is still open'
                         using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.'
                             || coalesce(' To have fencegate end it: ' || fencegate.missing_grant(), '');
                 end if;
-                raise log 'fencegate: session % still writes under a lease that is over, and % may not end it: pg_signal_backend allows that, '
-                          'but not for superusers', writer, current_user;
+                raise log 'fencegate: session % still writes under a lease that is over, of the fence "%", '
+                          'and % may not end it: pg_signal_backend allows that, but not for superusers',
+                          writer, fence, current_user;
             end;
         end loop;
         earlier_transactions := transactions;
@@ -2417,6 +2446,54 @@ as $$
 $$;
 $file$;
 
+-- sql/history/copy_table_refusal.sql
+execute $file$
+-- Copies the latest refusal of a protected table, before that of another table replaces it. A gateway calls
+-- this every few seconds, and `fencegate run` when its job has ended. Most calls write nothing. The refusals
+-- of the latest 1,000 tables are kept.
+--
+-- `run` passes its fence and the number of its token. If that lease was lost, the fence is added to each
+-- refusal of a stale token since then. That is no proof that the write was the job's.
+create or replace function fencegate.copy_table_refusal(fence text default null, number bigint default null)
+    returns void
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set jit = off
+    set lock_timeout = '1s'
+as $$
+declare
+    refusal record;
+    lost_at timestamptz;
+begin
+    if current_setting('transaction_read_only')::boolean then
+        return;
+    end if;
+    select * into refusal from fencegate.uncopied_refusal();
+    if found then
+        insert into fencegate.copied_refusal as c (table_hash, at, reason)
+        values (refusal.table_hash, refusal.at, refusal.reason)
+            on conflict (table_hash) do update
+           set at = excluded.at, reason = excluded.reason, copied_at = excluded.copied_at, lost_fences = '{}'
+         -- Another caller may have copied this refusal meanwhile, or a later one.
+         where c.at <= excluded.at and (c.at, c.reason) <> (excluded.at, excluded.reason);
+        delete from fencegate.copied_refusal
+         where table_hash in (select c.table_hash from fencegate.copied_refusal c
+                               order by c.at desc, c.copied_at desc offset 1000);
+    end if;
+    if fence is null then
+        return;
+    end if;
+    perform fencegate.require_lease_privilege();
+    select date_trunc('second', coalesce(e.taken_over_at, e.ended_at)) into lost_at
+      from fencegate.ended_lease e
+     where e.fence = copy_table_refusal.fence collate "C" and e.number = copy_table_refusal.number
+       and (e.outcome in ('expired', 'forced') or e.taken_over_at is not null);
+    if found then
+        update fencegate.copied_refusal c set lost_fences = c.lost_fences || fence
+         where c.at >= lost_at and c.reason = 'stale' and fence <> all (c.lost_fences);
+    end if;
+end;
+$$;
+$file$;
+
 -- sql/history/gap_around.sql
 execute $file$
 -- Returns the gap between the two successful runs of a job that lie around a moment, or null if it lacks one.
@@ -2591,39 +2668,13 @@ $file$;
 
 -- sql/history/latest_table_refusal.sql
 execute $file$
--- Returns the latest write that a protected table has refused, or no row: see fencegate.record_table_refusal.
--- `protected_table` is null if the table has since been renamed or dropped. `fence` is the one that guards
--- the whole table now, and null if a column names the fence, and in optional mode.
+-- Returns the first row of fencegate.table_refusals: the latest write that any protected table has refused.
 create or replace function fencegate.latest_table_refusal()
     returns table (at timestamptz, protected_table text, fence text, reason text)
-    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-    set plan_cache_mode = force_generic_plan
+    language plpgsql stable set search_path = pg_catalog, pg_temp
 as $$
-declare
-    recorded bigint;
-    tables regclass[];
 begin
-    select s.last_value into recorded from fencegate.table_refusal s where s.is_called;
-    if not found then
-        return;
-    end if;
-    at := to_timestamp(recorded / 1000000000);
-    reason := case recorded / 100000000 % 10 when 1 then 'stale' when 2 then 'not-renewed'
-                                             when 3 then 'missing' when 6 then 'truncate' end;
-    tables := array(
-        select c.oid from pg_class c join pg_namespace n on n.oid = c.relnamespace
-         where c.relkind in ('r', 'p', 'f')
-           and fencegate.table_name_hash(n.nspname || '.' || c.relname) = recorded % 100000000);
-    -- Two names may have the same hash.
-    if cardinality(tables) = 1 then
-        protected_table := tables[1];
-        select p.fence into fence
-          from pg_class c join pg_namespace n on n.oid = c.relnamespace
-         cross join lateral (select * from fencegate.protections() p
-                              where (p.schema_name, p.table_name) = (n.nspname, c.relname) offset 0) p
-         where c.oid = coalesce(pg_partition_root(tables[1]), tables[1]) and p.fence_column is null;
-    end if;
-    return next;
+    return query select r.at, r.protected_table, r.fence, r.reason from fencegate.table_refusals(1) r;
 end;
 $$;
 $file$;
@@ -2820,6 +2871,10 @@ execute $file$
 -- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends. A run
 -- with `exactly_once` succeeds in no other way, whichever function releases it.
 --
+-- A lease stays `expired` if it is released by force after its expiry. So does the lease of another lock
+-- service if its holder releases it late, unless the release gives a job its verdict. A lease of Postgres can
+-- be renewed after its expiry, so it lasts until its holder's release.
+--
 -- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
 create or replace function fencegate.record_lease(
     ended fencegate.current_token, outcome text, exit_code int default null, job boolean default false,
@@ -2830,12 +2885,18 @@ as $$
 declare
     now timestamptz := clock_timestamp();
     is_job boolean := job is true or exit_code is not null or ended.once is not null;
-    ended_at timestamptz := case when outcome in ('expired', 'forced') then least(ended.expires_at, now)
-                                 else now end;
+    ended_at timestamptz;
     release_due_at timestamptz;
     scheduled_for timestamptz;
     entry bigint;
 begin
+    if outcome = 'forced' and not fencegate.is_held(ended)
+       or ended.lock_ttl is not null and fencegate.lease_end(ended) <= now
+          and (outcome = 'released' and not is_job
+               or outcome = 'failed' and exit_code is null and ended.once is null) then
+        outcome := 'expired';
+    end if;
+    ended_at := case when outcome = 'expired' then least(ended.expires_at, now) else now end;
     if ended.took_over then
         -- Unless the last holder's release has arrived since: see fencegate.record_late_release.
         ended.took_over := exists (
@@ -2906,6 +2967,8 @@ execute $file$
 --   1798761600           1                             04711815
 --   seconds since 1970   last digit of the SQLSTATE    fencegate.table_name_hash
 --
+-- fencegate.copy_table_refusal keeps it from being lost with the next refusal.
+--
 -- The writer must get its refusal in any case, so this function ignores errors, and hardly waits for a lock.
 create or replace function fencegate.record_table_refusal(relation text, code text) returns void
     language plpgsql volatile set lock_timeout = '100ms'
@@ -2942,29 +3005,130 @@ create or replace function fencegate.table_name_hash(relation text) returns bigi
     return abs(hashtextextended(replace(relation collate "C", '"', ''), 7413) % 100000000);
 $file$;
 
-if is_upgrade or to_regclass('fencegate.troubled_fences') is null then
--- sql/history/troubled_fences.sql
+-- sql/history/table_refusals.sql
 execute $file$
--- Fences with trouble in the last 24 hours, and the newest trouble of each: failed, expired, forced or
--- refused. Each part reads a limited number of rows, so it is as quick with a million fences as with ten.
-create or replace view fencegate.troubled_fences as
+-- Returns the latest write that each protected table has refused, newest first. A refusal is missing if that
+-- of another table has replaced it before fencegate.copy_table_refusal was called.
+--
+-- `protected_table` is null if the table has since been renamed or dropped. `fence` is the one that guards
+-- the whole table now, and null if a column names the fence, and in optional mode. Only then can the refusal
+-- have `lost_fences`: those whose jobs were running with a lost lease at that time.
+create or replace function fencegate.table_refusals(max_tables int default 1000)
+    returns table (at timestamptz, protected_table text, fence text, reason text, lost_fences text[])
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+    set plan_cache_mode = force_generic_plan
+as $$
+declare
+    table_id regclass;
+begin
+    for at, reason, lost_fences, table_id in
+        with refusal as materialized (
+            select *
+              from (select distinct on (a.table_hash) a.*
+                      from (select c.table_hash, c.at, c.reason, c.copied_at, c.lost_fences
+                              from fencegate.copied_refusal c
+                            union all
+                            select u.*, 'infinity', '{}' from fencegate.uncopied_refusal() u) a
+                     order by a.table_hash, a.copied_at desc) latest
+             order by latest.at desc, latest.copied_at desc limit max_tables
+        ), named as materialized (
+            -- Two names may have the same hash.
+            select t.hash, min(t.oid) as oid
+              from (select fencegate.table_name_hash(n.nspname || '.' || c.relname) as hash, c.oid
+                      from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                     where c.relkind in ('r', 'p', 'f')) t
+             where t.hash in (select r.table_hash from refusal r)
+             group by t.hash having count(*) = 1
+        )
+        select r.at, r.reason, r.lost_fences, n.oid
+          from refusal r left join named n on n.hash = r.table_hash
+         order by r.at desc, r.copied_at desc
+    loop
+        protected_table := table_id;
+        select p.fence into fence
+          from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         cross join lateral (select * from fencegate.protections() p
+                              where (p.schema_name, p.table_name) = (n.nspname, c.relname) offset 0) p
+         where c.oid = coalesce(pg_partition_root(table_id), table_id) and p.fence_column is null;
+        if fence is not null then
+            lost_fences := '{}';
+        end if;
+        return next;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/history/troubled_leases.sql
+execute $file$
+-- Returns each fence's newest lease that has failed, expired or been released by force in the last 24 hours.
+-- `at` is the end of the lease. Each part reads a limited number of rows, so it is as quick with a million
+-- fences as with ten.
+create or replace function fencegate.troubled_leases() returns table (name text, at timestamptz, trouble text)
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    return query
     select distinct on (t.name) t.name, t.at, t.trouble
-      from ((select e.fence, coalesce(e.taken_over_at, e.ended_at), e.outcome from fencegate.ended_lease e
+      from ((select e.fence, e.ended_at, e.outcome from fencegate.ended_lease e
               where e.outcome <> 'released' order by e.id desc limit 5000)
-            union all
-            (select r.fence, r.at, 'refused' from fencegate.rejection r
-              where r.fence <> '' order by r.id desc limit 5000)
             union all
             -- The holder is gone, and no other client has come yet.
             select f.name, f.expires_at, 'expired'
               from (select c.name, c.expires_at, fencegate.is_held(c) as held, c as token
-                      from fencegate.current_token c where c.holder is not null order by c.name limit 10000) f
+                      from fencegate.current_token c where c.holder is not null
+                     order by c.name limit 10000) f
              where not f.held and f.expires_at < fencegate.clock() and not fencegate.is_completed(f.token)
+           ) t (name, at, trouble)
+     where t.at > fencegate.clock() - interval '24 hours'
+     order by t.name, t.at desc;
+end;
+$$;
+$file$;
+
+if is_upgrade or to_regclass('fencegate.troubled_fences') is null then
+-- sql/history/troubled_fences.sql
+execute $file$
+-- Fences with trouble in the last 24 hours, and the newest trouble of each: failed, expired, forced or
+-- refused. It reads a limited number of rows, so it is as quick with a million fences as with ten.
+create or replace view fencegate.troubled_fences as
+    select distinct on (t.name) t.name, t.at, t.trouble
+      from (select l.name collate "C", l.at, l.trouble from fencegate.troubled_leases() l
+            union all
+            (select r.fence, r.at, 'refused' from fencegate.rejection r
+              where r.fence <> '' order by r.id desc limit 5000)
            ) t (name, at, trouble)
      where t.at > fencegate.clock() - interval '24 hours'
      order by t.name, t.at desc;
 $file$;
 end if;
+
+-- sql/history/uncopied_refusal.sql
+execute $file$
+-- Decodes the record of fencegate.record_table_refusal. Returns no row if there is none, or if the table
+-- fencegate.copied_refusal has it already.
+create or replace function fencegate.uncopied_refusal()
+    returns table (table_hash bigint, at timestamptz, reason text)
+    language plpgsql stable
+as $$
+declare
+    recorded bigint;
+begin
+    select s.last_value into recorded from fencegate.table_refusal s where s.is_called;
+    table_hash := recorded % 100000000;
+    at := to_timestamp(recorded / 1000000000);
+    reason := case recorded / 100000000 % 10 when 1 then 'stale' when 2 then 'not-renewed'
+                                             when 3 then 'missing' when 6 then 'truncate' end;
+    -- A script that repairs sequences sets this one to the version of a migration, which reads as 1970.
+    if at > '2000-01-01Z' and reason is not null and not exists (
+        select from fencegate.copied_refusal c
+         where (c.table_hash, c.at, c.reason)
+               = (uncopied_refusal.table_hash, uncopied_refusal.at, uncopied_refusal.reason)) then
+        return next;
+    end if;
+end;
+$$;
+$file$;
 
 -- sql/jobs/acquire_once_for.sql
 execute $file$
@@ -4416,6 +4580,8 @@ begin
     is_done := fencegate.require_lease_privilege() is null;
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
+       -- The history needs the expiry of another service's lease, which this update would erase.
+       and (t.lock_ttl is null or t.expires_at > clock_timestamp())
        and not fencegate.is_scheduled_run(t) and fencegate.try_lock_token(hash)
     returning t.* into ended;
     if not found then
@@ -7301,11 +7467,28 @@ declare
     moment constant timestamptz := fencegate.clock();
     titles text[] := '{FENCE,TOKEN,HELD BY,SINCE,FOR,EXPIRES IN,SCHEDULED FOR}';
     cells text[];
+    has_more boolean;
 begin
     return query select fencegate.jobs_report(fence, max_fences);
 
-    cells := array(
-        select array[f.name, f.number::text,
+    -- A holder of more than ten fences gets one line for those that have no waiter and no scheduled time.
+    with listed as (
+        select f.*, row_number() over (order by f.held desc, f.waiting > 0 is true desc, f.granted_at, f.name)
+                    as place
+          from fencegate.fences f
+         where f.name = fence collate "C" or fence is null and (f.held or f.reserved_until > moment)
+         order by place limit max_fences + 1::bigint
+    ), counted as (
+        select l.*, count(k.label) over holder as fences, min(l.place) over holder as first
+          from listed l,
+               lateral (select case when l.held and l.waiting > 0 is not true and l.scheduled_for is null
+                                    then coalesce(l.label, '') end as label) k
+         where l.place <= max_fences
+        window holder as (partition by k.label)
+    )
+    select array(
+        select array[case when f.fences > 10 then format('(%s fences)', f.fences) else f.name end,
+                     case when f.fences <= 10 then f.number::text end,
                      case when f.held then coalesce(nullif(f.label, ''), '(no label)')
                                            || coalesce(', ' || nullif(f.waiting, 0) || ' waiting', '')
                           when f.reserved_until > moment then '(reserved)' else '(free)' end,
@@ -7313,17 +7496,17 @@ begin
                      -- The two largest units.
                      case when f.held then substring(fencegate.format_duration(moment - f.granted_at, '1 s')
                                                      from '^[^ ]+ ?[^ ]*') end,
-                     fencegate.format_duration(
+                     case when f.fences <= 10 then fencegate.format_duration(
                          greatest(case when f.held then f.expires_at end,
                                   case when f.reserved_until > moment then f.reserved_until end) - moment,
-                         '1 s'),
+                         '1 s') end,
                      case when f.held then fencegate.format_time(f.scheduled_for) end]
-          from fencegate.fences f
-         where f.name = fence collate "C" or fence is null and (f.held or f.reserved_until > moment)
-         order by f.held desc, f.waiting > 0 is true desc, f.granted_at, f.name limit max_fences + 1::bigint);
+          from counted f where f.fences <= 10 or f.place = f.first order by f.place),
+           (select count(*) > max_fences from listed)
+      into cells, has_more;
     return query select fencegate.format_section('HELD FENCES', t.titles, t.cells)
-                   from fencegate.drop_empty_column(titles, cells[:max_fences], 7) t;
-    if array_length(cells, 1) > max_fences then
+                   from fencegate.drop_empty_column(titles, cells, 7) t;
+    if has_more then
         return next format('(the first %s: the view fencegate.fences has all)', max_fences);
     end if;
     return next '';
@@ -7358,12 +7541,14 @@ begin
     -- A table without a fence of its own may have refused a token of any fence.
     cells := array(
         select array[fencegate.format_time(r.at), coalesce(r.protected_table, '(renamed or dropped)'),
-                     r.reason]
-          from fencegate.latest_table_refusal() r
-         where (r.fence = status_report.fence collate "C") is not false);
+                     r.reason, nullif(array_to_string(r.lost_fences, ', '), '')]
+          from fencegate.table_refusals() r
+         where (r.fence = status_report.fence collate "C") is not false limit max_fences);
     if cardinality(cells) > 0 then
-        return query
-            select fencegate.format_section('LATEST WRITE REFUSED BY A TABLE', '{AT,TABLE,REASON}', cells);
+        return query select fencegate.format_section('LATEST WRITE REFUSED BY A TABLE', t.titles, t.cells)
+                       from fencegate.drop_empty_column('{AT,TABLE,REASON,DURING A LOST LEASE OF}', cells, 4) t;
+        return next '(one for each table. A refusal can be missing if that of another table has followed it '
+                    'within seconds, or while no gateway ran)';
         return next '';
     end if;
 
@@ -9517,7 +9702,8 @@ begin
     end if;
     return query
     with queue as (select distinct w.fence from fencegate.waiter w where w.expires_at > fencegate.clock())
-    select q.fence from queue q where q.fence not like '%/'
+    -- See fencegate.note_waiting_run.
+    select distinct split_part(q.fence, '/', 1) from queue q where q.fence not like '%/'
     union all
     -- See fencegate.slot_queue. The digits sort between the slash and the colon.
     select t.name from queue q
@@ -9584,6 +9770,25 @@ begin
            and (w.nonce = fencegate.waiter_id(leave_queues.nonce)
                 or w.expires_at < clock_timestamp() - interval '1 min')
            for update skip locked));
+end;
+$$;
+$file$;
+
+-- sql/waiters/note_waiting_run.sql
+execute $file$
+-- Counts a client among a fence's waiters for the next three seconds, or no longer. It is for a client that
+-- waits for a running job. Such a client polls, and has a queue of its own, so that it holds up no other.
+create or replace function fencegate.note_waiting_run(fence text, nonce uuid, waits boolean) returns void
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+    perform fencegate.require_lease_privilege(), fencegate.require_fence_name(fence);
+    perform fencegate.leave_queues(array[fence || '/runs'], nonce);
+    if waits then
+        insert into fencegate.waiter (fence, nonce, expires_at)
+        values (fence || '/runs', fencegate.waiter_id(nonce), clock_timestamp() + interval '3 s')
+            on conflict do nothing;
+    end if;
 end;
 $$;
 $file$;
@@ -10007,10 +10212,17 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.record_rejections, fencegate.latest_table_refusal,
+    fencegate.record_rejections, fencegate.latest_table_refusal, fencegate.table_refusals,
+    fencegate.copy_table_refusal,
     fencegate.history_of, fencegate.last_success, fencegate.jobs, fencegate.recent_times
 to public;
 grant select on fencegate.history, fencegate.rejections, fencegate.troubled_fences to public;
+
+-- Only the view fencegate.troubled_fences and the overview call this.
+grant execute on function fencegate.troubled_leases to public;
+
+-- Otherwise a role that could dump the schema before this table was added would need a new grant.
+grant select on fencegate.copied_refusal to public;
 
 -- pg_dump reads every sequence. The role for backups may have got its privileges before this one existed.
 grant select on sequence fencegate.table_refusal to public;
@@ -10243,6 +10455,9 @@ grant execute on function fencegate.suspend_waiter to public;
 
 -- Only the overview of the CLI and the gateway calls this.
 grant execute on function fencegate.awaited_fences to public;
+
+-- Only the library for Rust, the CLI and the gateway call this.
+grant execute on function fencegate.note_waiting_run to public;
 $file$;
 
 -- sql/install/advance_sequences.sql

@@ -19,6 +19,7 @@ create or replace function fencegate.end_writers(holder bytea, seen fencegate.cu
 as $$
 declare
     key bigint := fencegate.token_lock(holder);
+    fence text := fencegate.fence_of_token(holder);
     pause interval := least('500 ms', nullif(current_setting('statement_timeout'), '0')::interval / 8);
     give_up timestamptz := clock_timestamp() + 7 * pause;
     end_all timestamptz := clock_timestamp() + 4 * pause;
@@ -46,17 +47,21 @@ begin
                 -- wait for the takeover, so that it reports the lease as lost.
                 perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
                 if pg_terminate_backend(writer) then
-                    raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;
+                    raise log 'fencegate: ended session %, which still wrote under a lease that is over, '
+                              'of the fence "%"', writer, fence;
                 end if;
             exception when insufficient_privilege then
                 if session_user <> current_user
                    and pg_has_role(session_user, (select a.usesysid from pg_stat_get_activity(writer) a), 'usage') then
+                    raise log 'fencegate: session % still writes under a lease that is over, of the fence '
+                              '"%": the role % will end it', writer, fence, session_user;
                     raise exception 'the last holder''s transaction is still open'
                         using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.'
                             || coalesce(' To have fencegate end it: ' || fencegate.missing_grant(), '');
                 end if;
-                raise log 'fencegate: session % still writes under a lease that is over, and % may not end it: pg_signal_backend allows that, '
-                          'but not for superusers', writer, current_user;
+                raise log 'fencegate: session % still writes under a lease that is over, of the fence "%", '
+                          'and % may not end it: pg_signal_backend allows that, but not for superusers',
+                          writer, fence, current_user;
             end;
         end loop;
         earlier_transactions := transactions;

@@ -3,6 +3,10 @@
 -- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends. A run
 -- with `exactly_once` succeeds in no other way, whichever function releases it.
 --
+-- A lease stays `expired` if it is released by force after its expiry. So does the lease of another lock
+-- service if its holder releases it late, unless the release gives a job its verdict. A lease of Postgres can
+-- be renewed after its expiry, so it lasts until its holder's release.
+--
 -- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
 create or replace function fencegate.record_lease(
     ended fencegate.current_token, outcome text, exit_code int default null, job boolean default false,
@@ -13,12 +17,18 @@ as $$
 declare
     now timestamptz := clock_timestamp();
     is_job boolean := job is true or exit_code is not null or ended.once is not null;
-    ended_at timestamptz := case when outcome in ('expired', 'forced') then least(ended.expires_at, now)
-                                 else now end;
+    ended_at timestamptz;
     release_due_at timestamptz;
     scheduled_for timestamptz;
     entry bigint;
 begin
+    if outcome = 'forced' and not fencegate.is_held(ended)
+       or ended.lock_ttl is not null and fencegate.lease_end(ended) <= now
+          and (outcome = 'released' and not is_job
+               or outcome = 'failed' and exit_code is null and ended.once is null) then
+        outcome := 'expired';
+    end if;
+    ended_at := case when outcome = 'expired' then least(ended.expires_at, now) else now end;
     if ended.took_over then
         -- Unless the last holder's release has arrived since: see fencegate.record_late_release.
         ended.took_over := exists (

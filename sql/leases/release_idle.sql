@@ -17,6 +17,8 @@ begin
     is_done := fencegate.require_lease_privilege() is null;
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
+       -- The history needs the expiry of another service's lease, which this update would erase.
+       and (t.lock_ttl is null or t.expires_at > clock_timestamp())
        and not fencegate.is_scheduled_run(t) and fencegate.try_lock_token(hash)
     returning t.* into ended;
     if not found then

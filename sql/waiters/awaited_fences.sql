@@ -8,7 +8,8 @@ begin
     end if;
     return query
     with queue as (select distinct w.fence from fencegate.waiter w where w.expires_at > fencegate.clock())
-    select q.fence from queue q where q.fence not like '%/'
+    -- See fencegate.note_waiting_run.
+    select distinct split_part(q.fence, '/', 1) from queue q where q.fence not like '%/'
     union all
     -- See fencegate.slot_queue. The digits sort between the slash and the colon.
     select t.name from queue q

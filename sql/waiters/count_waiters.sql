@@ -7,7 +7,9 @@ begin
         return null;
     end if;
     return (select count(*) from fencegate.waiter w
-             where w.fence in (count_waiters.fence collate "C", fencegate.slot_queue(count_waiters.fence))
+             where w.fence in (count_waiters.fence collate "C", fencegate.slot_queue(count_waiters.fence),
+                               -- See fencegate.note_waiting_run.
+                               count_waiters.fence || '/runs')
                and w.expires_at > clock_timestamp());
 end;
 $$;

@@ -13,3 +13,6 @@ grant execute on function fencegate.suspend_waiter to public;
 
 -- Only the overview of the CLI and the gateway calls this.
 grant execute on function fencegate.awaited_fences to public;
+
+-- Only the library for Rust, the CLI and the gateway call this.
+grant execute on function fencegate.note_waiting_run to public;

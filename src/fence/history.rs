@@ -134,6 +134,6 @@ pub struct TroubledFence {
     pub fence: FenceName,
     /// When it happened.
     pub at: OffsetDateTime,
-    /// `failed`, `expired` or `forced` for the end of a lease, or `refused` for a write.
+    /// How its lease has ended: `failed`, `expired` or `forced`.
     pub trouble: String,
 }

@@ -64,7 +64,7 @@ pub struct JobStatus {
     pub times: Vec<(ScheduledTime, TimeOutcome)>,
 }
 
-/// A write that a protected table has refused, as `sql/history/latest_table_refusal.sql` describes it.
+/// A write that a protected table has refused, as `sql/history/table_refusals.sql` describes it.
 #[derive(Debug)]
 pub struct TableRefusal {
     /// When it was refused, in whole seconds.
@@ -75,4 +75,6 @@ pub struct TableRefusal {
     pub fence: Option<String>,
     /// `stale`, `not-renewed`, `missing` or `truncate`.
     pub reason: String,
+    /// The fences whose jobs were running with a lost lease at that time.
+    pub lost_fences: Vec<String>,
 }

@@ -287,6 +287,13 @@ pub trait Fences: Jobs + FenceAdmin {
         None
     }
 
+    /// Counts a client that waits for a running job among the fence's waiters, for the next three seconds or
+    /// no longer. It holds up no other waiter. Requires [`Fences::has_queue`].
+    async fn note_waiting_run(&self, fence: &FenceName, waiter: Uuid, waits: bool) -> Result<(), Error> {
+        let _ = (fence, waiter, waits);
+        Ok(())
+    }
+
     /// Returns a stream that yields when the waiter with this nonce should retry. It may miss releases.
     fn notifications(&self, nonce: &Nonce) -> BoxStream<'static, ()> {
         let _ = nonce;
@@ -541,7 +548,8 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
         Ok(None)
     }
 
-    /// Returns up to `limit` fences that had trouble in the last 24 hours, newest first.
+    /// Returns up to `limit` fences with a lease that has failed, expired or been released by force in the
+    /// last 24 hours, newest first.
     async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error>;
 
     /// Returns the newest rejection of up to `limit` fences in the last 24 hours, newest first. Refused
@@ -549,9 +557,15 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     async fn recent_rejections(&self, filter: &NameFilter, limit: u32)
     -> Result<Vec<StoredRejection>, Error>;
 
-    /// Returns the latest write that a protected table has refused.
-    async fn latest_table_refusal(&self) -> Result<Option<TableRefusal>, Error> {
-        Ok(None)
+    /// Returns the latest write that each of up to `limit` protected tables has refused, newest first.
+    async fn table_refusals(&self, limit: u32) -> Result<Vec<TableRefusal>, Error> {
+        let _ = limit;
+        Ok(Vec::new())
+    }
+
+    /// Copies the latest refusal of a protected table, before that of another table replaces it.
+    async fn copy_table_refusal(&self) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Returns the tables that fences protect. In Postgres, only its operators may see them.

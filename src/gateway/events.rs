@@ -6,19 +6,22 @@
 //! The latest events are buffered. Each subscriber reads them at its own pace, and can resume after a lost
 //! connection. Writes and refusals have a buffer of their own, because they are so frequent that they would
 //! displace the events of leases. Publishing never waits for subscribers: a slow subscriber learns that it
-//! has missed events.
+//! has missed events. An event wakes only the subscribers that want it.
 
 use std::{
     collections::VecDeque,
     fmt,
     str::FromStr,
-    sync::{Arc, LazyLock},
+    sync::{
+        Arc, LazyLock, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use uuid::Uuid;
 
 use crate::name::FenceName;
@@ -34,7 +37,7 @@ pub(super) enum EventKind {
     Released,
     /// An operator released it.
     ForceReleased,
-    /// Its holder tried to renew it after it had ended, for example after a force release.
+    /// Its holder tried to renew it after it had ended, unless an operator had released it.
     Lost,
     /// A record or rows were written or deleted, or a function was called.
     Written,
@@ -113,7 +116,32 @@ pub(super) struct EventPublisher {
     /// Random, so that the ids of different runs differ.
     run: u32,
     history: Mutex<EventHistory>,
-    published: watch::Sender<()>,
+}
+
+/// A subscriber, until it is dropped.
+pub(super) struct Subscription {
+    is_wanted: Box<dyn Fn(&Event) -> bool + Send + Sync>,
+    /// The number of the last event that it has read, or does not want. It changes only under the lock of the
+    /// history.
+    position: AtomicU64,
+    /// Notified of each event that it wants.
+    pub(super) published: Notify,
+}
+
+impl Subscription {
+    pub(super) fn position(&self) -> u64 {
+        self.position.load(Ordering::Relaxed)
+    }
+
+    /// Wakes the subscriber if it wants the new event. Otherwise its position skips the event, or it would
+    /// seem to lag behind while it sleeps.
+    fn offer(&self, event: &Event) {
+        if (self.is_wanted)(event) {
+            self.published.notify_one();
+        } else if self.position() + 1 == event.number {
+            self.position.store(event.number, Ordering::Relaxed);
+        }
+    }
 }
 
 #[derive(Default)]
@@ -121,6 +149,7 @@ pub(super) struct EventHistory {
     last_number: u64,
     /// One buffer for the events of leases, and one for writes and refusals.
     buffers: [EventBuffer; 2],
+    subscriptions: Vec<Weak<Subscription>>,
 }
 
 /// The last events, in the order of their numbers.
@@ -136,7 +165,6 @@ impl Default for EventPublisher {
         Self {
             run: Uuid::new_v4().as_fields().0,
             history: Mutex::default(),
-            published: watch::Sender::default(),
         }
     }
 }
@@ -164,22 +192,36 @@ impl EventPublisher {
             fence: fence.clone(),
             json: LazyLock::new(Box::new(render)),
         };
+        for subscription in history.subscriptions.iter().filter_map(Weak::upgrade) {
+            subscription.offer(&event);
+        }
         let buffer = &mut history.buffers[buffer_of(kind)];
         if buffer.events.len() == BUFFER_LENGTH {
             buffer.removed = buffer.events.pop_front().map_or(0, |event| event.number);
         }
         buffer.events.push_back(Arc::new(event));
-        drop(history);
-        self.published.send_replace(());
     }
 
-    /// Returns a receiver that is notified of new events.
-    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
-        self.published.subscribe()
+    /// Subscribes to the wanted events that follow `position`.
+    pub(super) fn subscribe(
+        &self,
+        position: EventId,
+        is_wanted: impl Fn(&Event) -> bool + Send + Sync + 'static,
+    ) -> Arc<Subscription> {
+        let subscription = Arc::new(Subscription {
+            is_wanted: Box::new(is_wanted),
+            position: AtomicU64::new(position.number),
+            published: Notify::new(),
+        });
+        self.history().subscriptions.push(Arc::downgrade(&subscription));
+        subscription
     }
 
+    /// Returns the number of subscribers, and forgets those that are gone.
     pub(super) fn subscribers(&self) -> usize {
-        self.published.receiver_count()
+        let subscriptions = &mut self.history().subscriptions;
+        subscriptions.retain(|subscription| subscription.strong_count() > 0);
+        subscriptions.len()
     }
 
     /// Returns the id of the last event.
@@ -216,13 +258,18 @@ impl EventHistory {
 
     /// Returns the next event that a subscriber wants, and advances its position to that event. If there is
     /// none, the position advances to the last event.
-    pub(super) fn next(&self, position: &mut u64, is_wanted: impl Fn(&Event) -> bool) -> Option<Arc<Event>> {
+    pub(super) fn next(&self, subscription: &Subscription) -> Option<Arc<Event>> {
+        let position = subscription.position();
         let next = self.buffers.iter().filter_map(|buffer| {
-            let seen = buffer.events.partition_point(|event| event.number <= *position);
-            buffer.events.range(seen..).find(|event| is_wanted(event))
+            let seen = buffer.events.partition_point(|event| event.number <= position);
+            buffer
+                .events
+                .range(seen..)
+                .find(|event| (subscription.is_wanted)(event))
         });
         let next = next.min_by_key(|event| event.number).cloned();
-        *position = next.as_ref().map_or(self.last_number, |event| event.number);
+        let position = next.as_ref().map_or(self.last_number, |event| event.number);
+        subscription.position.store(position, Ordering::Relaxed);
         next
     }
 }
@@ -233,28 +280,50 @@ fn buffer_of(kind: EventKind) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     #[test]
     fn events_are_read_in_order_and_those_of_leases_are_kept_longer() {
         let events = EventPublisher::default();
         let publish = |kind| events.publish(kind, &"f".parse().unwrap(), || json!({}));
-        let next = |position: &mut u64| Some(events.history().next(position, |_| true)?.kind);
-        let (mut position, mut late) = (0, 0);
-        assert_eq!(next(&mut position), None);
+        let next = |subscription: &Subscription| Some(events.history().next(subscription)?.kind);
+        let [prompt, late] = [(); 2].map(|()| events.subscribe(events.last_id(), |_| true));
+        assert_eq!(next(&prompt), None);
         for kind in [EventKind::Written, EventKind::Acquired, EventKind::Refused] {
             publish(kind);
         }
-        let read = [(); 4].map(|()| next(&mut position));
+        let read = [(); 4].map(|()| next(&prompt));
         let kinds = [EventKind::Written, EventKind::Acquired, EventKind::Refused].map(Some);
         assert_eq!(read[..3], kinds);
-        assert_eq!((read[3], position), (None, 3));
+        assert_eq!((read[3], prompt.position()), (None, 3));
         for _ in 1..BUFFER_LENGTH {
             publish(EventKind::Written);
         }
         let removed = |kind| events.history().removed(&[kind]);
         assert_eq!((removed(EventKind::Written), removed(EventKind::Lost)), (1, 0));
-        assert_eq!(next(&mut late), Some(EventKind::Acquired));
+        assert_eq!(next(&late), Some(EventKind::Acquired));
+    }
+
+    #[test]
+    fn unwanted_events_neither_wake_a_subscriber_nor_leave_it_behind() {
+        let events = EventPublisher::default();
+        let publish = |fence: &str| events.publish(EventKind::Written, &fence.parse().unwrap(), || json!({}));
+        let subscription = events.subscribe(events.last_id(), |event| event.fence.as_str() == "wanted");
+        let is_woken = || subscription.published.notified().now_or_never().is_some();
+        for _ in 0..=BUFFER_LENGTH {
+            publish("other");
+        }
+        assert!(!is_woken());
+        assert_eq!(subscription.position(), events.last_id().number);
+        publish("wanted");
+        publish("other");
+        assert!(is_woken());
+        assert_eq!(
+            events.history().next(&subscription).unwrap().fence.as_str(),
+            "wanted"
+        );
     }
 
     #[test]

@@ -28,6 +28,7 @@ mod proxy_nonce;
 mod referenced_file;
 mod refused_tokens;
 mod server;
+mod table_refusals;
 mod telemetry;
 pub mod tls;
 

@@ -30,8 +30,8 @@ pub(super) struct Protections {
     checked: Notify,
 }
 
-/// A client sees the tables of the fences that it may read, as in `/v1/served`. Any fence may write to a
-/// table without a fence of its own, so that needs the right on all fences.
+/// A client sees the tables of the fences that it may read. Any fence may write to a table without
+/// a fence of its own, so that needs the right on all fences.
 pub(super) fn may_see_table(client: &Principal, fence: Option<&str>) -> bool {
     match fence.map(str::parse) {
         Some(Ok(fence)) => client.has(Right::Read, &fence),

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     error::{Error, Refusal, RefusalReason},
-    fence::{MisplacedToken, rejections::rejection_reason},
+    fence::{Ending, MisplacedToken, rejections::rejection_reason},
     lock::Term,
     name::FenceName,
     store::Operation,
@@ -68,10 +68,29 @@ impl Gateway {
             _ => None,
         };
         // With the token of another fence, no lease was lost.
-        if misplaced.is_none() {
-            self.telemetry.lease_renewed(client, fence, token, &renewal);
+        match &renewal {
+            Ok(term) => self.telemetry.lease_renewed(fence, token, *term),
+            Err(error) if error.is_lost() && misplaced.is_none() => {
+                let was_forced = Box::pin(self.was_forced(fence, token)).await == Some(true);
+                self.telemetry.lease_lost(client, fence, token, was_forced);
+            }
+            Err(_) => {}
         }
         renewal.map_err(|error| ApiError::of_lease(error).misplaced(misplaced))
+    }
+
+    /// Returns whether the lease was released by force, at any gateway or without one, if that is known.
+    async fn was_forced(&self, fence: &FenceName, token: &Token) -> Option<bool> {
+        let lookup = self
+            .locks
+            .fences()
+            .history(fence, token.number().checked_add(1), 1);
+        let lease = timeout(self.config.probe_timeout, lookup)
+            .await
+            .ok()?
+            .ok()?
+            .pop()?;
+        Some(lease.number == token.number() && lease.ending == Ending::Forced)
     }
 
     /// Names the other fence only if the client may read it.

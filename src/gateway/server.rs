@@ -14,7 +14,7 @@ use super::{
     auth::ClientsReload,
     cleanup,
     connection_limit::{self, SlotAcceptor},
-    file_reload, metrics, middleware, protection_check,
+    file_reload, metrics, middleware, protection_check, table_refusals,
 };
 use crate::{background_release, clock::Moment, lease::Locks, store::Store};
 
@@ -67,6 +67,7 @@ pub async fn serve(
         tokio::spawn(metrics::jobs::monitor(gateway.clone())),
         tokio::spawn(api::monitor_health(gateway.clone())),
         tokio::spawn(protection_check::monitor(gateway.clone())),
+        tokio::spawn(table_refusals::copy(gateway.clone())),
         tokio::spawn(file_reload::watch(clients)),
         tokio::spawn(file_reload::watch(gateway.config.authentication.clone())),
         tokio::spawn(file_reload::watch(gateway.config.tls.clone())),

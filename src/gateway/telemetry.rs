@@ -99,25 +99,18 @@ impl Telemetry {
             .increment(&[if is_held { "held" } else { "failed" }]);
     }
 
-    pub(super) fn lease_renewed(
-        &self,
-        client: &Principal,
-        fence: &FenceName,
-        token: &Token,
-        renewed: &Result<Term, Error>,
-    ) {
-        match renewed {
-            Ok(term) => {
-                self.metrics.renewals.increment(1);
-                self.metrics.leases.renewed(fence, token.number(), term.deadline);
-            }
-            Err(error) if error.is_lost() => {
-                self.metrics.lease_losses.increment(1);
-                self.metrics.leases.lost(fence, token.number());
-                let data = lease_data(client, token);
-                self.events.publish(EventKind::Lost, fence, || data);
-            }
-            Err(_) => {}
+    pub(super) fn lease_renewed(&self, fence: &FenceName, token: &Token, term: Term) {
+        self.metrics.renewals.increment(1);
+        self.metrics.leases.renewed(fence, token.number(), term.deadline);
+    }
+
+    /// A renewal has found its lease over. After a forced release, it has not come too late.
+    pub(super) fn lease_lost(&self, client: &Principal, fence: &FenceName, token: &Token, was_forced: bool) {
+        self.metrics.lease_losses.increment(1);
+        self.metrics.leases.lost(fence, token.number());
+        if !was_forced {
+            let data = lease_data(client, token);
+            self.events.publish(EventKind::Lost, fence, || data);
         }
     }
 

@@ -19,6 +19,8 @@ use crate::{
 
 /// The timeout for querying the locks of a whole list of fences, and again for counting their waiters.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for reading the lengths of their queues beforehand.
+const QUEUE_LENGTHS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limit on concurrent requests to the lock service for one list.
 const MAX_STATUS_REQUESTS: usize = 32;
 
@@ -151,6 +153,29 @@ impl Locks {
         self.add_waiters(fences).await;
     }
 
+    /// Finds out which of these fences still have their locks, and how many clients wait for those. Returns
+    /// `false` if the lock service would need a request for each fence. If it does not respond, the fences
+    /// stay unchanged.
+    pub(crate) async fn update_queue_lengths(&self, fences: &mut [Fence]) -> bool {
+        let Some(service) = &self.service else {
+            return false;
+        };
+        let is_locked = |fence: &&mut Fence| fence.is_held && fence.holder_outside(service.name()).is_none();
+        let locked: Vec<_> = fences.iter_mut().filter(is_locked).collect();
+        let names: Vec<_> = locked.iter().map(|fence| fence.name.clone()).collect();
+        let Ok(Ok(lengths)) = timeout(QUEUE_LENGTHS_TIMEOUT, service.queue_lengths(&names)).await else {
+            return true;
+        };
+        let Some(lengths) = lengths else {
+            return false;
+        };
+        for (fence, length) in locked.into_iter().zip(lengths) {
+            fence.is_held = length > 0;
+            fence.waiting = Some(length.saturating_sub(1));
+        }
+        true
+    }
+
     /// Updates the holders of these fences, and their numbers of waiters, from the lock service. A fence
     /// stays unchanged if its row has no token or a lease of another service, or if there is no response.
     #[doc(hidden)]
@@ -197,9 +222,13 @@ impl Locks {
     /// Counts the waiters that the lock service does not know: those in the database, and in this process.
     async fn add_waiters(&self, fences: &mut [Fence]) {
         let waits_in_database = |fence: &&mut Fence| {
-            fence.service == self.fences.service_name()
-                && fence.waiting.is_none()
-                && (fence.is_held || fence.reserved_for.is_some())
+            // Clients wait for a scheduled run in the database, whichever service has granted its lease.
+            let has_queue = if fence.service == self.fences.service_name() {
+                fence.waiting.is_none()
+            } else {
+                fence.scheduled_for.is_some()
+            };
+            has_queue && (fence.is_held || fence.reserved_for.is_some())
         };
         let queued: Vec<_> = fences.iter_mut().filter(waits_in_database).collect();
         let names: Vec<_> = queued.iter().map(|fence| fence.name.as_str()).collect();
@@ -207,7 +236,9 @@ impl Locks {
             && let Ok(Ok(counts)) = timeout(LIST_TIMEOUT, self.fences.count_waiters(&names)).await
         {
             for (fence, count) in queued.into_iter().zip(counts) {
-                fence.waiting = count;
+                if let Some(count) = count {
+                    fence.waiting = Some(fence.waiting.unwrap_or(0) + count);
+                }
             }
         }
         self.add_local_waiters(fences);

@@ -284,6 +284,13 @@ pub trait LockServiceAdmin: fmt::Debug + Send + Sync {
     /// the response arrives.
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error>;
 
+    /// Returns how many clients hold or await each of these locks, or `None` if the service would need a
+    /// request for each lock.
+    async fn queue_lengths(&self, fences: &[FenceName]) -> Result<Option<Vec<u64>>, Error> {
+        let _ = fences;
+        Ok(None)
+    }
+
     /// Returns the database that the holder of a lock uses. It is unknown for a free or an external lock.
     async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
         let _ = fence;

@@ -99,20 +99,18 @@ pub(super) async fn troubled(
     limit: u32,
 ) -> Result<Vec<TroubledFence>, Error> {
     let query = format!(
-        "select name, at, trouble from fencegate.troubled_fences where {MATCHES} order by at desc limit $4"
+        r#"select * from (select name collate "C", at, trouble from fencegate.troubled_leases()) lease
+            where {MATCHES} order by at desc limit $4"#
     );
-    let mut troubled = Vec::new();
-    for row in database::rows(pool, || filtered(&query, filter, limit)).await? {
-        // A refused write may name no fence.
-        if let Ok(fence) = read_name(&row, "name") {
-            troubled.push(TroubledFence {
-                fence,
-                at: row.try_get::<Timestamp, _>("at")?.0,
-                trouble: row.try_get("trouble")?,
-            });
-        }
-    }
-    Ok(troubled)
+    let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
+    let read = |row: &PgRow| {
+        Ok(TroubledFence {
+            fence: read_name(row, "name")?,
+            at: row.try_get::<Timestamp, _>("at")?.0,
+            trouble: row.try_get("trouble")?,
+        })
+    };
+    rows.iter().map(read).collect()
 }
 
 pub(super) async fn recent_rejections(
@@ -132,17 +130,20 @@ pub(super) async fn recent_rejections(
     rows.iter().map(read_rejection).collect()
 }
 
-pub(super) async fn latest_table_refusal(pool: &PrimaryPool) -> Result<Option<TableRefusal>, Error> {
-    let query = || sqlx::query("select * from fencegate.latest_table_refusal()");
-    let Some(row) = database::optional(pool, query).await? else {
-        return Ok(None);
+pub(super) async fn table_refusals(pool: &PrimaryPool, limit: u32) -> Result<Vec<TableRefusal>, Error> {
+    let limit = i32::try_from(limit).unwrap_or(i32::MAX);
+    let query = || sqlx::query("select * from fencegate.table_refusals($1)").bind(limit);
+    let rows = database::rows(pool, query).await?;
+    let read = |row: &PgRow| {
+        Ok(TableRefusal {
+            at: row.try_get::<Timestamp, _>("at")?.0,
+            table: row.try_get("protected_table")?,
+            fence: row.try_get("fence")?,
+            reason: row.try_get("reason")?,
+            lost_fences: row.try_get("lost_fences")?,
+        })
     };
-    Ok(Some(TableRefusal {
-        at: row.try_get::<Timestamp, _>("at")?.0,
-        table: row.try_get("protected_table")?,
-        fence: row.try_get("fence")?,
-        reason: row.try_get("reason")?,
-    }))
+    rows.iter().map(read).collect()
 }
 
 pub(super) async fn jobs(

@@ -153,6 +153,17 @@ impl Fences for PostgresFences {
         Duration::try_from_secs_f64(seconds).ok()
     }
 
+    async fn note_waiting_run(&self, fence: &FenceName, waiter: Uuid, waits: bool) -> Result<(), Error> {
+        let noted = database::run_alone(&self.acquisitions, || {
+            sqlx::query("select fencegate.note_waiting_run($1, $2, $3)")
+                .bind(fence.as_str())
+                .bind(waiter)
+                .bind(waits)
+        });
+        noted.await?;
+        Ok(())
+    }
+
     fn notifications(&self, nonce: &Nonce) -> BoxStream<'static, ()> {
         self.notifications.subscribe(nonce)
     }
@@ -601,8 +612,16 @@ impl FenceAdmin for PostgresFences {
         listing::recent_rejections(&self.pool, filter, limit).await
     }
 
-    async fn latest_table_refusal(&self) -> Result<Option<TableRefusal>, Error> {
-        listing::latest_table_refusal(&self.pool).await
+    async fn table_refusals(&self, limit: u32) -> Result<Vec<TableRefusal>, Error> {
+        listing::table_refusals(&self.pool, limit).await
+    }
+
+    async fn copy_table_refusal(&self) -> Result<(), Error> {
+        database::run_alone(&self.pool, || {
+            sqlx::query("select fencegate.copy_table_refusal()")
+        })
+        .await?;
+        Ok(())
     }
 
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {

@@ -97,20 +97,15 @@ pub(super) async fn record_takeover(connection: &mut SqliteConnection, lease: Ho
     insert(connection, &lease).await
 }
 
-/// Records a lease that is about to be released by force.
+/// Records a lease that is about to be released by force. One that has expired before keeps that ending.
 pub(super) async fn record_force_release(
     connection: &mut SqliteConnection,
-    lease: Holding,
+    mut lease: Holding,
 ) -> Result<(), Error> {
-    insert(
-        connection,
-        &Holding {
-            ending: Ending::Forced,
-            ended_at: None,
-            ..lease
-        },
-    )
-    .await
+    if lease.ending == Ending::Held {
+        lease.ending = Ending::Forced;
+    }
+    insert(connection, &lease).await
 }
 
 /// Adds to a recorded lease who has released it by force, and why.
@@ -149,12 +144,22 @@ pub(super) async fn correct_overtaken_force(
 
 /// Records a lease that its holder is about to release, unless the history leaves it out. The clean release
 /// of a scheduled run also stores its success.
+///
+/// An expired lease of another lock service stays expired, unless the release gives a job its verdict. A
+/// lease of this file can be renewed after its expiry, so it lasts until its release.
 pub(super) async fn record_release(
     connection: &mut SqliteConnection,
     mut lease: Holding,
     token: &TokenDigest,
     release: Release,
 ) -> Result<(), Error> {
+    if lease.ending == Ending::Expired
+        && lease.service != "sqlite"
+        && !lease.is_job
+        && matches!(release, Release::Plain | Release::Job(Outcome::FAILED))
+    {
+        return insert(connection, &lease).await;
+    }
     (lease.ending, lease.ended_at) = (Ending::Released, None);
     match release {
         Release::Unused => return Ok(()),
@@ -210,6 +215,8 @@ pub(super) async fn remove_overtaken(
     .await?;
     let lease = row.as_ref().map(read_holding).transpose()?;
     Ok(lease.map(|lease| Holding {
+        ending: Ending::Held,
+        ended_at: None,
         taken_over_at: None,
         ..lease
     }))

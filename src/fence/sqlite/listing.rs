@@ -107,9 +107,7 @@ pub(super) async fn troubled(
                  select name, expires_at + $8, 'expired' from current_token indexed by current_token_held
                   where holder is not null and server_run = $5 and expires_at <= $6
                     and not exists (select 1 from scheduled_run r
-                                     where r.fence = name and r.holder = current_token.holder)
-                 union all
-                 select fence, at, 'refused' from rejection)
+                                     where r.fence = name and r.holder = current_token.holder))
           where at > $7 and {MATCHES}
           group by name order by newest desc limit $4"
     );

@@ -10,10 +10,7 @@ use axum::{
 };
 use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout_at},
-};
+use tokio::time::{Instant, timeout_at};
 use utoipa::IntoParams;
 
 use super::leases::draining;
@@ -102,16 +99,17 @@ pub(super) async fn listen(
         return Err(ApiError::new(TOO_MANY_LISTENING, detail));
     }
     let now = events.last_id();
+    let start = last_id.filter(|id| id.is_at_or_before(now)).unwrap_or(now);
     let listener = Listener {
         events: events.clone(),
-        published: events.subscribe(),
-        filter,
-        position: last_id.filter(|id| id.is_at_or_before(now)).unwrap_or(now),
+        kinds: filter.kinds.clone(),
+        subscription: events.subscribe(start, move |event| filter.matches(event)),
+        start,
         missed: 0,
     };
     let greeting = sse::Event::default().retry(RECONNECT_DELAY).comment("listening");
     // Send an event id at once, so that a client can resume even if it never receives an event.
-    let first_id = heartbeat(listener.position);
+    let first_id = heartbeat(start);
     let missed = last_id
         .filter(|id| !id.is_at_or_before(now))
         .map(|_| missed_event());
@@ -173,9 +171,9 @@ impl EventFilter {
     }
 
     fn matches(&self, event: &Event) -> bool {
-        self.kinds.contains(&event.kind)
+        self.fence.as_ref().is_none_or(|fence| *fence == event.fence)
             && event.fence.as_str().starts_with(&self.prefix)
-            && self.fence.as_ref().is_none_or(|fence| *fence == event.fence)
+            && self.kinds.contains(&event.kind)
             && self.client.has(Right::Read, &event.fence)
     }
 }
@@ -191,23 +189,29 @@ fn parse_kind(text: &str) -> Result<EventKind, ApiError> {
 /// A client that listens.
 struct Listener {
     events: Arc<EventPublisher>,
-    published: watch::Receiver<()>,
-    filter: EventFilter,
-    position: EventId,
+    subscription: Arc<Subscription>,
+    kinds: Vec<EventKind>,
+    start: EventId,
     /// The number of the last dropped event for which the client has been sent `missed`.
     missed: u64,
 }
 
 impl Listener {
+    fn position(&self) -> EventId {
+        let mut position = self.start;
+        position.number = self.subscription.position();
+        position
+    }
+
     fn next_buffered(&mut self) -> Option<sse::Event> {
         let history = self.events.history();
-        let removed = history.removed(&self.filter.kinds);
-        if removed > self.position.number.max(self.missed) {
+        let removed = history.removed(&self.kinds);
+        if removed > self.subscription.position().max(self.missed) {
             self.missed = removed;
             return Some(missed_event());
         }
-        let event = history.next(&mut self.position.number, |event| self.filter.matches(event))?;
-        Some(render(self.position, &event))
+        let event = history.next(&self.subscription)?;
+        Some(render(self.position(), &event))
     }
 
     /// Waits for the next event that the client wants, or for the next heartbeat.
@@ -217,9 +221,9 @@ impl Listener {
             if let Some(event) = self.next_buffered() {
                 return Some((event, self));
             }
-            let published = timeout_at(next_heartbeat, self.published.changed()).await;
+            let published = timeout_at(next_heartbeat, self.subscription.published.notified()).await;
             if published.is_err() {
-                return Some((heartbeat(self.position), self));
+                return Some((heartbeat(self.position()), self));
             }
         }
     }

@@ -125,9 +125,7 @@ pub(super) async fn troubles(
     overview.lost_protections = gateway.protections.lost(&client);
     (overview.protected_tables, overview.protected_table_count) =
         gateway.protections.tables(&client, &query.search, limit);
-    overview
-        .table_refusal
-        .take_if(|refusal| !may_see_table(&client, refusal.fence.as_deref()));
+    overview.select_table_refusals(|fence| may_see_table(&client, fence), &query.search, limit);
     overview.client = (!client.is_anonymous()).then(|| describe_client(&client));
     Ok(uncached(overview))
 }

@@ -38,7 +38,8 @@ struct RejectionList {
 /// List refused writes
 ///
 /// Newest first: the client, the token, and how late it was. Without `fence` the client needs the right
-/// `admin` on all fences. A write's `key` is shown only with the right `read` on its fence.
+/// `admin` on all fences. A write's `key` is shown only with the right `read` on its fence. The list lacks
+/// the refusals by protected tables: see `table_refusals` in `/v1/troubles`.
 #[utoipa::path(
     get, path = "/v1/rejections", operation_id = "listRejections", tag = "monitoring",
     params(RejectionQuery),

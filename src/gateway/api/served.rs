@@ -54,8 +54,8 @@ struct ServedFunction {
 
 /// List the served tables and functions
 ///
-/// A client sees those of the fences that it may read. One whose fence is not fixed in the gateway's
-/// settings needs that right on all fences.
+/// A client sees those of the fences that it may read. If a column or an argument names the fence, it needs
+/// that right on any fence with its prefix.
 #[utoipa::path(
     get, path = "/v1/served", operation_id = "listServed", tag = "rows",
     responses((status = 200, description = "The tables and functions", body = ServedList), responses::Served),
@@ -65,16 +65,18 @@ pub(super) async fn list(
     client: Principal,
     NoQuery: NoQuery,
 ) -> Response {
-    let may_see = |fence: Option<&FenceName>| match fence {
-        Some(fence) => client.has(Right::Read, fence),
-        None => client.require_on_all(Right::Read).is_ok(),
+    let may_see = |fence: Option<&FenceName>, source: Option<&FenceSource>| match (fence, source) {
+        (Some(fence), _) => client.has(Right::Read, fence),
+        (_, Some(source)) => !client.rights().fences(Right::Read, &source.prefix).is_empty(),
+        (None, None) => client.rights().include_all_fences(Right::Read),
     };
     let deadline = Instant::now() + gateway.config.probe_timeout;
     let mut tables = Vec::new();
     for table in &gateway.config.tables {
-        if may_see(split(table.fence.as_ref()).0) {
-            let table_fence = fence_of(&gateway, table, deadline).await;
-            let (fence, source) = split(table_fence.as_ref());
+        let known = fence_of(&gateway, table, deadline).await;
+        let (fence, source) = split(known.as_ref());
+        if may_see(fence, source) {
+            let (fence, source) = split(known.as_ref().or(table.fence.as_ref()));
             tables.push(ServedTable {
                 name: table.name.clone(),
                 fence: fence.map(FenceName::to_string),
@@ -89,7 +91,7 @@ pub(super) async fn list(
             FunctionFence::Fixed(fence) => (Some(fence), None),
             FunctionFence::Argument(source) => (None, Some(source)),
         };
-        may_see(fence).then(|| ServedFunction {
+        may_see(fence, source).then(|| ServedFunction {
             name: function.name.clone(),
             fence: fence.map(FenceName::to_string).unwrap_or_default(),
             fence_argument: source.map(|source| source.name.clone()),
@@ -103,17 +105,17 @@ pub(super) async fn list(
 }
 
 /// Returns the fence of a table. If `--table` leaves a part of it out, that part is read from the table's
-/// protection, provided that the database responds before the deadline.
+/// protection. Returns `None` if the database does not tell it before the deadline.
 async fn fence_of(gateway: &Gateway, table: &Table, deadline: Instant) -> Option<TableFence> {
     let (fence, source) = split(table.fence.as_ref());
-    let is_complete = fence.is_some() || source.and_then(prefix).is_some();
-    if !is_complete
-        && Instant::now() < deadline
-        && let Ok(Ok(outline)) = timeout_at(deadline, gateway.store.outline(Served::Table(table))).await
-    {
-        return outline.fence;
+    if fence.is_some() || source.and_then(prefix).is_some() {
+        return table.fence.clone();
     }
-    table.fence.clone()
+    if Instant::now() >= deadline {
+        return None;
+    }
+    let outline = timeout_at(deadline, gateway.store.outline(Served::Table(table))).await;
+    outline.ok()?.ok()?.fence
 }
 
 fn split(fence: Option<&TableFence>) -> (Option<&FenceName>, Option<&FenceSource>) {

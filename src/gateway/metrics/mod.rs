@@ -254,9 +254,9 @@ impl Metrics {
 impl Gateway {
     /// Reads the latest refusal of a protected table, because most writes do not pass through a gateway.
     pub(super) async fn update_table_refusal_metric(&self) {
-        match self.read(self.locks.fences().latest_table_refusal()).await {
-            Ok(refusal) => {
-                let seconds = refusal.map_or(0, |refusal| refusal.at.unix_timestamp());
+        match self.read(self.locks.fences().table_refusals(1)).await {
+            Ok(refusals) => {
+                let seconds = refusals.first().map_or(0, |refusal| refusal.at.unix_timestamp());
                 let metrics = &self.telemetry.metrics;
                 metrics.set(&TABLE_REFUSAL, &[], seconds.try_into().unwrap_or(0));
             }

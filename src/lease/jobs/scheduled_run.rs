@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use uuid::Uuid;
+
 use super::{RunOptions, Skip};
 use crate::{
     background_release::{self, UndoGuard},
@@ -115,6 +117,8 @@ impl Locks {
         };
         options.check()?;
         let (mut pauses, mut is_last) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), false);
+        let waiter = Uuid::new_v4();
+        let mut leave_on_drop = None;
         loop {
             admission::take_turn().await?;
             if let Some(skip) = self.skip_unless_due(fence, run).await? {
@@ -138,6 +142,17 @@ impl Locks {
                 return Ok(Ok(grant));
             }
             is_last = give_up.has_passed();
+            // Let operators see that this client waits. That is not worth a scarce connection, or an error.
+            if !is_last && self.fences.has_queue() && !self.fences.is_short_of_connections() {
+                leave_on_drop.get_or_insert_with(|| {
+                    let (fences, fence) = (self.fences.clone(), fence.clone());
+                    UndoGuard::new(async move {
+                        let _ = fences.note_waiting_run(&fence, waiter, false).await;
+                    })
+                });
+                let _ = self.fences.note_waiting_run(fence, waiter, true).await;
+            }
+            let _counted_here = (!is_last && !self.fences.has_queue()).then(|| self.queues.place(fence));
             let pause = pauses.next_pause();
             Poll::default().pause(pause.min(give_up.remaining())).await;
         }

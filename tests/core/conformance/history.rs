@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use fencegate::{AcquireOptions, Ending, Outcome, internal::fence::NameFilter};
+use time::OffsetDateTime;
 
 use super::{TwoClients, acquire};
-use crate::support::backend::name;
+use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 pub async fn history_tells_how_leases_ended(f: &TwoClients) {
     let (fence, admin) = (name("f"), f.one.fences());
@@ -68,4 +69,32 @@ pub async fn history_tells_how_leases_ended(f: &TwoClients) {
         [(&fence, "forced")]
     );
     assert_eq!(admin.troubled(&NameFilter::prefix("g"), 10).await.unwrap(), []);
+}
+
+pub async fn later_release_does_not_hide_an_expiry(f: &TwoClients) {
+    let last = async |fence: &str| f.other.history(fence, 1).await.unwrap().remove(0);
+    let late = acquire(&f.one, "late", f.expiring()).await;
+    let forced = acquire(&f.one, "forced", f.expiring()).await;
+    eventually(CONDITION_TIMEOUT, async || {
+        last("late").await.ending == Ending::Expired && last("forced").await.ending == Ending::Expired
+    })
+    .await;
+    // The history has whole milliseconds.
+    let released_at = OffsetDateTime::now_utc() + Duration::from_millis(2);
+    tokio::time::sleep(Duration::from_millis(10)).await;
+
+    f.one.force_release(&forced.fence, Some("why")).await.unwrap();
+    let forced = last("forced").await;
+    assert_eq!(forced.ending, Ending::Expired);
+    assert_eq!(forced.force_reason.as_deref(), Some("why"));
+    assert!(forced.ended_at.unwrap() < released_at);
+
+    f.one.release(&late.fence, &late.token).await.unwrap();
+    let late = f.other.history("late", 1).await.unwrap().pop();
+    let expiry = late.filter(|late| late.ending == Ending::Expired);
+    // The database's own lease lasts until its release.
+    assert_eq!(
+        expiry.map(|late| late.ended_at.unwrap() < released_at),
+        f.one.service().map(|_| true)
+    );
 }

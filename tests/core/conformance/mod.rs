@@ -145,6 +145,7 @@ conformance! {
         lease_of_the_service_keeps_the_database_waiting
         slots_admit_their_number_of_holders
         history_tells_how_leases_ended
+        later_release_does_not_hide_an_expiry
     }
 }
 

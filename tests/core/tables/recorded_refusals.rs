@@ -1,4 +1,4 @@
-//! The record of the latest write that a protected table has refused.
+//! The record of the latest write that each protected table has refused.
 
 use crate::support::{
     Backend, Postgres, Session, folder,
@@ -19,6 +19,9 @@ const LATEST: &str =
     "select concat_ws(' ', protected_table, fence, reason) from fencegate.latest_table_refusal()
                        where at between now() - interval '5 min' and now()";
 const COUNT: &str = "select count(*) from fencegate.latest_table_refusal()";
+const ALL: &str = "select string_agg(concat_ws(' ', protected_table, reason, lost_fences), ', ')
+                     from fencegate.table_refusals()";
+const COPY: &str = "select fencegate.copy_table_refusal()";
 const WITHOUT_TOKEN: &str = "insert into entry values (1)";
 
 #[tokio::test]
@@ -68,6 +71,92 @@ async fn each_refusal_is_recorded_and_no_other_write() {
 }
 
 #[tokio::test]
+async fn each_table_keeps_its_latest_refusal() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    session.must(TABLES).await;
+    session
+        .must("create role app; grant usage on schema fencegate to app")
+        .await;
+    for (write, expected) in [
+        ("truncate payment", "public.payment truncate {}"),
+        (
+            WITHOUT_TOKEN,
+            "public.entry missing {}, public.payment truncate {}",
+        ),
+        (
+            "insert into payment values ('7')",
+            "public.payment missing {}, public.entry missing {}",
+        ),
+    ] {
+        session.run(write).await.unwrap_err();
+        session.must("set role app").await;
+        assert_eq!(session.text(ALL).await, expected, "before the copy");
+        session.must(&format!("begin read only; {COPY}; commit")).await;
+        session.must(COPY).await;
+        assert_eq!(session.text(ALL).await, expected, "after the copy");
+        let has_written = "select pg_current_xact_id_if_assigned() from fencegate.copy_table_refusal()";
+        assert_eq!(session.value(has_written).await, None);
+        session.must("reset role").await;
+    }
+
+    let old = "insert into fencegate.copied_refusal
+               select -n, now() - interval '1 day', 'stale' from generate_series(1, 1000) n";
+    session.must(old).await;
+    session.run("truncate payment").await.unwrap_err();
+    session.must(COPY).await;
+    assert_eq!(session.must("table fencegate.copied_refusal").await, 1000);
+    assert_eq!(session.text(LATEST).await, "public.payment truncate");
+    session.must("call fencegate.uninstall()").await;
+}
+
+#[tokio::test]
+async fn refusal_gets_the_fences_whose_leases_were_lost_at_its_time() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    session.must(TABLES).await;
+    let fences = ["forced", "held", "later", "released", "taken"];
+    let mut tokens = Vec::new();
+    for fence in fences {
+        tokens.push(session.acquire(fence).await);
+    }
+    session.expire("taken").await;
+    let end = format!(
+        "select fencegate.force_release('forced'), fencegate.force_release('later'), fencegate.acquire('taken'),
+                fencegate.release('released', '{}', exit_code => 1);
+         update fencegate.ended_lease set ended_at = now() + interval '1 h' where fence = 'later'",
+        tokens[3].expose()
+    );
+    session.must(&end).await;
+    let stale = format!("set local fencegate.token = '{}'", tokens[0].expose());
+    for write in [WITHOUT_TOKEN, "insert into shared default values"] {
+        let write = format!("{stale}; {write}");
+        assert_eq!(session.run(&write).await, Err("ZF001".into()));
+        session.must(COPY).await;
+    }
+    for (fence, token) in fences.iter().zip(&tokens) {
+        let copy = format!(
+            "select fencegate.copy_table_refusal('{fence}', {})",
+            token.number()
+        );
+        session.must(&format!("{copy}; {copy}")).await;
+    }
+    assert_eq!(
+        session.text(ALL).await,
+        "public.shared stale {forced,taken}, public.entry stale {}"
+    );
+}
+
+#[tokio::test]
+async fn script_that_repairs_sequences_invents_no_refusal() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let repair = "select setval('fencegate.table_refusal', max(version)) from fencegate.migration";
+    session.must(&format!("{repair}; {COPY}")).await;
+    assert_eq!(session.text(COUNT).await, "0");
+}
+
+#[tokio::test]
 async fn refusal_is_the_same_if_it_cannot_be_recorded() {
     let backend = Backend::postgres().await;
     let (mut session, mut other) = (backend.session().await, backend.session().await);
@@ -100,6 +189,8 @@ async fn restored_dump_and_standby_name_the_same_table() {
     let server = Postgres::builder().keep_log().start().await;
     let mut session = Backend::at(&server.url()).await.session().await;
     session.must(TABLES).await;
+    session.run("truncate payment").await.unwrap_err();
+    session.must(COPY).await;
     assert_eq!(session.run(WITHOUT_TOKEN).await, Err("ZF003".into()));
     let copy = server.create_database().await;
 
@@ -119,6 +210,9 @@ async fn restored_dump_and_standby_name_the_same_table() {
     for url in [copy, standby.url()] {
         let mut session = Session::open(&url).await;
         assert_eq!(session.text(LATEST).await, "public.entry ledger missing");
+        session.must(COPY).await;
+        let both = "public.entry missing {}, public.payment truncate {}";
+        assert_eq!(session.text(ALL).await, both);
         assert_eq!(session.must("select fencegate.awaited_fences()").await, 0);
     }
     assert_eq!(on_standby.run(WITHOUT_TOKEN).await, Err("25006".into()));

@@ -182,6 +182,8 @@ async fn leases_writes_and_refusals_are_published(backend: GatewayBackend) {
         (&*event.kind, &event.data["fence"]),
         ("force-released", &json!("f"))
     );
+    // This renewal is not late, so it has no event.
+    client.renew("f", &token).await.problem(412, "lease-lost");
 
     gateway.shutdown.cancel();
     assert_eq!(listener.event().await.kind, "draining");

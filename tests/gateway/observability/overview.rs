@@ -13,11 +13,13 @@ use crate::{
 
 on_every_store! {
     lock_with_a_waiter_comes_before_older_ones
+    client_that_waits_for_a_running_job_is_counted
 }
 
 on_every_database! {
     search_finds_a_part_of_the_names_that_the_client_may_read
     scheduled_times_are_the_same_in_each_store
+    refusals_do_not_push_out_a_lost_lease
 }
 
 fn names(list: &Value) -> Vec<&str> {
@@ -90,6 +92,114 @@ async fn lock_with_a_waiter_comes_before_older_ones(backend: GatewayBackend) {
         _ = client.lease("e", json!({"wait": "5m"})) => panic!("the client has stopped waiting"),
         () = is_first => {}
     }
+}
+
+async fn client_that_waits_for_a_running_job_is_counted(backend: GatewayBackend) {
+    let (client, other_gateway) = (backend.client().await, backend.client().await);
+    let reader = if backend.postgres.is_some() {
+        &other_gateway
+    } else {
+        &client
+    };
+    client.acquire_for("older", "5m").await;
+    let run = |wait: &str| json!({"once_for": "2026-01-01", "ttl": "5m", "wait": wait});
+    let hung = client.lease("job", run("0s")).await.token();
+    let fail_once_counted = async {
+        eventually(CONDITION_TIMEOUT, async || {
+            let first = &reader.get("/v1/troubles?limit=1").await.json()["fences"][0];
+            first["fence"] == "job" && first["waiting"] == 1
+        })
+        .await;
+        let release = client.request("DELETE", "/v1/fences/job/lease?exit_code=1");
+        release.token(&hung).await.expect(204);
+    };
+    let (second, ()) = tokio::join!(client.lease("job", run("5m")).into_future(), fail_once_counted);
+    second.expect(201);
+    eventually(CONDITION_TIMEOUT, async || {
+        let waiting = &reader.get("/v1/fences/job").await.json()["waiting"];
+        waiting.as_u64().unwrap_or(0) == 0
+    })
+    .await;
+}
+
+async fn refusals_do_not_push_out_a_lost_lease(backend: GatewayBackend) {
+    let gateway = backend
+        .gateway_with(|config| config.allow_force_release = true)
+        .await;
+    let client = gateway.client();
+    let stale = client.acquire_for("lost", "5m").await;
+    client.force_release("lost").await.expect(204);
+    for fence in ["lost", "a", "b"] {
+        client.put(fence, "k", &stale, "late").await.expect(412);
+        eventually(CONDITION_TIMEOUT, async || {
+            client.get("/v1/troubles").await.json()["refusals"][0]["fence"] == fence
+        })
+        .await;
+    }
+    let expected = json!({
+        "troubled_leases": [{"fence": "lost", "trouble": "forced"}],
+        "troubles": [{"fence": "b", "trouble": "refused"}, {"fence": "a", "trouble": "refused"}],
+    });
+    assert_json(&client.get("/v1/troubles?limit=2").await.json(), &expected);
+    let all = client.get("/v1/troubles").await.json();
+    assert_eq!(names(&all["troubles"]), ["b", "a", "lost"]);
+}
+
+#[tokio::test]
+async fn gateway_keeps_the_refusal_of_each_table() {
+    let backend = GatewayBackend::postgres().await;
+    let clients = ClientsFile::new([
+        ("operator", json!({"*": ["read"]})),
+        ("accountant", json!({"billing": ["read"]})),
+    ]);
+    let gateway = backend
+        .gateway_with(|config| *config = clients.config(None))
+        .await;
+    let mut session = Session::open(&backend.store).await;
+    let tables = "create table account (); create table stock ();
+        select fencegate.protect('account', 'billing'), fencegate.protect('stock', 'depot')";
+    session.must(tables).await;
+    session.run("truncate account").await.unwrap_err();
+    session.until("select true from fencegate.copied_refusal").await;
+    session.run("truncate stock").await.unwrap_err();
+    let [account, stock] = ["public.account", "public.stock"].map(|table| json!({"table": table}));
+    for (name, query, expected, latest) in [
+        ("operator", "", json!([stock, account]), &stock),
+        ("operator", "?limit=1", json!([stock]), &stock),
+        ("operator", "?search=ACC&limit=1", json!([account]), &stock),
+        ("operator", "?search=billing", json!([account]), &stock),
+        ("accountant", "?limit=1", json!([account]), &account),
+    ] {
+        let client = gateway.client().with_credential(clients.key(name));
+        let overview = client.get(&format!("/v1/troubles{query}")).await.json();
+        assert_json(
+            &overview,
+            &json!({"table_refusals": expected, "table_refusal": latest}),
+        );
+    }
+}
+
+#[tokio::test]
+async fn etcd_gets_no_request_for_each_holder_that_is_not_shown() {
+    let backend = GatewayBackend::etcd().await;
+    let client = backend.client().await;
+    let fences: Vec<_> = (0..100).map(|n| format!("tenant:{n}")).collect();
+    for some in fences.chunks(10) {
+        futures::future::join_all(some.iter().map(|fence| client.acquire_for(fence, "10m"))).await;
+    }
+    let requests = async || {
+        let metrics = backend.etcd.as_ref().unwrap().metrics().await;
+        let counters = metrics
+            .lines()
+            .filter(|line| line.starts_with("grpc_server_msg_received_total"));
+        let counts = counters.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+        counts.sum::<u64>()
+    };
+    let before = requests().await;
+    let overview = client.get("/v1/troubles?limit=2").await.json();
+    assert_eq!(overview["held_count"], 100);
+    let sent = requests().await - before;
+    assert!(sent < 50, "{sent} requests");
 }
 
 async fn scheduled_times_are_the_same_in_each_store(backend: GatewayBackend) {

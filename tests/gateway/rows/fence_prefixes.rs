@@ -1,6 +1,9 @@
 //! Fences that are a prefix and a value, and fences that no row can have.
 
+use serde_json::json;
+
 use super::{ServedTables, on_both_paths};
+use crate::support::gateway::ClientsFile;
 
 on_both_paths! {
     prefixed_fence_reaches_the_rows_of_its_value
@@ -119,4 +122,32 @@ async fn prefix_is_listed_also_if_only_the_protection_has_it() {
             "functions": [{"name": "echo", "fence_argument": "tenant", "fence_prefix": "tenant:"}]}
     "#;
     start("").await.client.exchange([], requests).await;
+}
+
+#[tokio::test]
+async fn client_sees_the_tables_whose_fences_it_may_read() {
+    let clients = ClientsFile::new([
+        ("tenants", json!({"tenant:*": ["read"]})),
+        ("seven", json!({"tenant:7": ["read"]})),
+        ("other", json!({"other:*": ["read"], "tenant:*": ["write"]})),
+    ]);
+    let tables = [
+        "shared:fence-column=tenant:fence-prefix=tenant:",
+        "enforced",
+        "reported:fence-column=tenant",
+        "by_uuid:fence=billing",
+    ];
+    let mut config = clients.config(None);
+    let echo = "echo:fence-argument=tenant:fence-prefix=tenant:";
+    config.functions = vec![std::sync::Arc::new(echo.parse().unwrap())];
+    let served = ServedTables::start_with(&[TABLES], &tables, config).await;
+    let of_tenants = r#"{"tables": [{"name": "shared"}, {"name": "enforced"}, {"name": "reported"}],
+                         "functions": [{"name": "echo"}]}"#;
+    let nothing = r#"{"tables": [], "functions": []}"#;
+    for (name, expected) in [("tenants", of_tenants), ("seven", of_tenants), ("other", nothing)] {
+        let client = served.client.with_credential(clients.key(name));
+        client
+            .exchange([], &format!("GET /v1/served -> 200 | {expected}"))
+            .await;
+    }
 }

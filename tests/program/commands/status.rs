@@ -167,6 +167,64 @@ async fn refusal_of_a_table_and_its_mode_are_shown_by_gateway_database_and_repor
 }
 
 #[tokio::test]
+async fn run_keeps_the_refusal_of_each_table_and_names_its_lost_lease() {
+    let backend = Backend::postgres().await;
+    let tables = "create table account (); create table stock ();
+        select fencegate.protect('account', mode => 'optional'), fencegate.protect('stock', mode => 'optional')";
+    backend.session().await.must(tables).await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&backend.url);
+    for (job, table) in [("nightly", "account"), ("hourly", "stock")] {
+        // `run` may suspend and terminate its job as soon as the lease is lost.
+        let script = format!(
+            "trap '' TERM; psql -X $DATABASE_URL -c \"select fencegate.force_release('{job}')\" \
+             -c 'insert into {table} default values'"
+        );
+        std::fs::write(terminal.file("job.sh"), script).unwrap();
+        terminal.fail(76, &format!("fencegate run {job} --grace 5m -- sh job.sh"));
+    }
+    let gateway = Terminal::with_gateway_on(&backend.url, &[]).await;
+    let report = "psql -XAt $DATABASE_URL -c 'select fencegate.status_report()'";
+    for (terminal, command) in [
+        (&terminal, "fencegate status"),
+        (&terminal, report),
+        (&gateway, "fencegate status"),
+    ] {
+        let text = terminal.run(&format!("{command} | tr -s ' ' | sed 's/^20[^ ]*Z //'"));
+        let expected = "\nAT TABLE REASON DURING A LOST LEASE OF\npublic.stock stale hourly\n\
+            public.account stale nightly\n(one for each table. A refusal can be missing";
+        assert!(text.contains(expected), "{text}");
+    }
+    let rejections = gateway.run("fencegate rejections 2>&1");
+    assert!(rejections.contains("lacks the refusals"), "{rejections}");
+}
+
+#[tokio::test]
+async fn holder_of_many_fences_has_one_line() {
+    let backend = Backend::postgres().await;
+    let fences = "select fencegate.acquire('tenant:' || n, '1 h', 'many') from generate_series(1, 12) n;
+        select fencegate.acquire('order:' || n, '1 h', 'few') from generate_series(1, 10) n;
+        insert into fencegate.waiter values ('tenant:7', gen_random_uuid(), now(), 'infinity')";
+    backend.session().await.must(fences).await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&backend.url);
+    let report = "psql -XAt $DATABASE_URL -c 'select fencegate.status_report()'";
+    for command in ["fencegate status", report] {
+        let text = terminal.run(&format!("{command} | tr -s ' '"));
+        assert!(text.contains(" many, 1 waiting "), "{text}");
+        assert!(text.contains("\n(11 fences) many 20"), "{text}");
+        let lines = |prefix: &str| text.lines().filter(|line| line.starts_with(prefix)).count();
+        assert_eq!(
+            (lines("tenant:"), lines("(11"), lines("order:")),
+            (1, 1, 10),
+            "{text}"
+        );
+    }
+    let status = json(&terminal.run("fencegate status --json"));
+    assert_eq!(status["fences"].as_array().unwrap().len(), 22);
+}
+
+#[tokio::test]
 async fn holder_of_only_a_lock_in_etcd_is_shown_without_a_token() {
     let etcd = Etcd::start().await;
     let mut terminal = Terminal::with_sqlite();

@@ -7,6 +7,7 @@ use fencegate::{FenceName, client::RejectionInfo};
 
 use crate::{
     args::BackendArgs,
+    backend::Backend,
     output::{OutputArgs, format_span, format_time, note, table_without_empty},
 };
 
@@ -38,11 +39,20 @@ impl RejectionsCommand {
         if rejections.is_empty() {
             note(&format!("no refusal is recorded in {}", backend.describe()));
         }
-        if backend.can_protect_tables() {
+        if backend.can_protect_tables() || has_protected_tables(&backend).await {
             note(PROTECTED_TABLES_NOTE);
         }
         Ok(())
     }
+}
+
+/// Returns whether the backend is a gateway that reports protected tables to this client.
+async fn has_protected_tables(backend: &Backend) -> bool {
+    if !matches!(backend, Backend::Gateway(_)) {
+        return false;
+    }
+    let overview = backend.overview("", 1).await;
+    overview.is_ok_and(|overview| overview.protected_table_count > 0 || overview.table_refusal.is_some())
 }
 
 pub fn format_rejections(rejections: &[RejectionInfo]) -> String {

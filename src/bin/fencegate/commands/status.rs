@@ -1,6 +1,6 @@
 //! `fencegate status`: servers, jobs, holders and refused writes on one screen.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use clap::Args;
 use fencegate::{
@@ -33,9 +33,13 @@ use crate::{
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REJECTIONS: u32 = 10;
+/// A holder of more fences than this gets one line for all of them.
+const MAX_LINES_OF_A_HOLDER: usize = 10;
 const NO_JOB_LIST: &str = "not shown: that needs Postgres";
 const NO_TOKEN_NOTE: &str =
     "tables in optional mode may accept their stale writes: see docs/unchanged-job.md";
+const TABLE_REFUSALS_NOTE: &str = "one for each table. A refusal can be missing if that of another table has \
+    followed it within seconds, or while no gateway ran";
 const GATEWAY_TABLES_NOTE: &str = "as of the gateway's last check, which it makes once a minute";
 
 /// Moves the cursor to the first line of the terminal, and clears all from there.
@@ -123,6 +127,7 @@ impl StatusReport {
         if let Some(jobs) = &mut overview.jobs {
             jobs.truncate(self.limit as usize);
         }
+        overview.select_table_refusals(|_| true, "", self.limit);
         Ok(overview)
     }
 
@@ -187,7 +192,7 @@ impl StatusReport {
                 Some(fence) if holder_lacks_token && !fence.held_for_other_database => {
                     format_lock_without_token(fence)
                 }
-                _ => format_fences(&overview.fences),
+                _ => format_fences(&count_by_holder(&overview.fences)),
             };
             text += &section("HELD FENCES", Some(fences));
             if has_more {
@@ -202,11 +207,9 @@ impl StatusReport {
                     text += &format!("\n({listed_tables} of {})", overview.protected_table_count);
                 }
             }
-            if let Some(refusal) = &overview.table_refusal {
-                text += &section(
-                    "LATEST WRITE REFUSED BY A TABLE",
-                    Some(format_table_refusal(refusal)),
-                );
+            if !overview.table_refusals.is_empty() {
+                let refusals = format_table_refusals(&overview.table_refusals);
+                text += &section("LATEST WRITE REFUSED BY A TABLE", Some(refusals));
             }
             let rejections = rejections.as_deref().map(format_rejections);
             text += &section("REFUSED AND REPORTED WRITES", rejections);
@@ -224,11 +227,10 @@ async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<(Overv
     let name = fence.as_str();
     let mut overview = backend.overview(name, PAGE_SIZE).await?;
     overview.troubles.retain(|trouble| trouble.fence == name);
+    overview.troubled_leases.retain(|lease| lease.fence == name);
     overview.refusals.retain(|refusal| refusal.fence == name);
     // A table without a fence of its own may have refused a token of any fence.
-    overview
-        .table_refusal
-        .take_if(|refusal| refusal.fence.as_ref().is_some_and(|fence| fence != name));
+    overview.select_table_refusals(|fence| fence.is_none_or(|fence| fence == name), "", PAGE_SIZE);
     overview.jobs_without_token.retain(|job| job == name);
     if let Some(jobs) = &mut overview.jobs {
         jobs.retain(|job| job.fence == name);
@@ -317,6 +319,41 @@ fn format_held_for(fence: &FenceInfo) -> Option<String> {
     Some(text.split(' ').take(2).collect::<Vec<_>>().join(" "))
 }
 
+/// Replaces the fences of a holder that has many by one entry, with their number and the first one's start.
+/// A fence with a waiter or a scheduled time keeps its own entry.
+fn count_by_holder(fences: &[FenceInfo]) -> Vec<FenceInfo> {
+    let is_ordinary = |fence: &FenceInfo| {
+        fence.held
+            && !fence.held_for_other_database
+            && fence.waiting.unwrap_or(0) == 0
+            && fence.scheduled_for.is_none()
+    };
+    let mut counts = HashMap::<&str, usize>::new();
+    for fence in fences.iter().filter(|fence| is_ordinary(fence)) {
+        *counts.entry(&fence.label).or_default() += 1;
+    }
+    let mut entries = Vec::new();
+    for fence in fences {
+        let label = fence.label.as_str();
+        // The first fence of a holder with many removes the count, so that the others get no entry.
+        if !is_ordinary(fence)
+            || counts
+                .get(label)
+                .is_some_and(|count| *count <= MAX_LINES_OF_A_HOLDER)
+        {
+            entries.push(fence.clone());
+        } else if let Some(count) = counts.remove(label) {
+            let mut entry = fence.clone();
+            entry.fence = format!("({count} fences)");
+            entry.number.clear();
+            entry.expires_in_ms = None;
+            entry.reserved_for_ms = None;
+            entries.push(entry);
+        }
+    }
+    entries
+}
+
 /// Returns the table of fences that `fencegate lease list` prints, too.
 pub fn format_fences(fences: &[FenceInfo]) -> String {
     let row = |fence: &FenceInfo| {
@@ -379,14 +416,18 @@ fn format_lock_without_token(fence: &FenceInfo) -> String {
     table(["FENCE", "TOKEN", "HELD BY"], [row])
 }
 
-fn format_table_refusal(refusal: &TableRefusalInfo) -> String {
-    let name = refusal.table.as_deref().unwrap_or("(renamed or dropped)");
-    let row = [
-        format_time(refusal.at.as_deref()),
-        name.into(),
-        refusal.reason.clone(),
-    ];
-    table(["AT", "TABLE", "REASON"], [row])
+fn format_table_refusals(refusals: &[TableRefusalInfo]) -> String {
+    let row = |refusal: &TableRefusalInfo| {
+        [
+            format_time(refusal.at.as_deref()),
+            refusal.table.as_deref().unwrap_or("(renamed or dropped)").into(),
+            refusal.reason.clone(),
+            refusal.lost_fences.join(", "),
+        ]
+    };
+    let headings = ["AT", "TABLE", "REASON", "DURING A LOST LEASE OF"];
+    let table = table_without_empty(headings, &headings[3..], refusals.iter().map(row));
+    format!("{table}\n({TABLE_REFUSALS_NOTE})")
 }
 
 fn format_tables(tables: &[ProtectedTable]) -> String {

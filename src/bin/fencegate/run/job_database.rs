@@ -32,6 +32,9 @@ const SLOW_LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long `run` tries again to protect a table that other transactions use, before it refuses to start.
 const BUSY_TABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long the copy of a table's refusal may delay the end of `run`.
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// It reads only catalogs, because the job's role needs no grant, and its database may lack fencegate. The
 /// trigger's arguments are those of `sql/protections/trigger_arguments.sql`.
 const LOGIN_QUERY: &str = r"
@@ -246,6 +249,28 @@ impl JobDatabase {
                 "the command has succeeded, but its new tables may be unprotected: {cause}"
             ));
         }
+    }
+
+    /// Keeps the latest refusal of a protected table for operators, and adds the fence to those that fall
+    /// into a lost lease. The job has ended, so a failure is not worth a message.
+    pub async fn copy_table_refusal(&self) {
+        let Some(pool) = self.store_pool.as_ref().or(self.pool.as_ref()) else {
+            return;
+        };
+        if self.is_unprotected {
+            return;
+        }
+        let query = || {
+            sqlx::query("select fencegate.copy_table_refusal($1, $2)")
+                .bind(self.fence.as_str())
+                .bind(self.token.number())
+        };
+        let copy = async {
+            if postgres::run_alone(pool, query).await.is_ok() && self.store_pool.is_none() {
+                disconnect(pool).await;
+            }
+        };
+        let _ = tokio::time::timeout(COPY_TIMEOUT, copy).await;
     }
 
     /// Returns whether a session with the job's token is known to be open.

@@ -119,6 +119,55 @@ async fn expired_lease_ends_at_its_expiry_and_keeps_its_holder() {
     assert_eq!(session.text(entry).await, "70 etcd first 00:05:00 t");
 }
 
+#[tokio::test]
+async fn expiry_stays_in_the_history_at_its_own_time() {
+    let (_backend, mut session) = backend().await;
+    let etcd = "take('f', service => 'etcd', ttl => '1 h')";
+    let batch = "replace_tokens('{f}', '{{token}}', null, null, null, null, null, null)";
+    let expire = "update fencegate.current_token
+                     set granted_at = now() - interval '1 h', expires_at = now() - interval '88 s',
+                         lock_ttl = lock_ttl * 0";
+    let entry = "select concat_ws(' ', outcome, ended_at - granted_at = '3512 s', forced_by,
+                                  (select t.at = h.ended_at from fencegate.troubled_fences t))
+                   from fencegate.history h where outcome <> 'held'";
+    for (begin, end, expected) in [
+        (etcd, "release('f', '{token}')", "expired t t"),
+        (etcd, "release('f', '{token}', failed => true)", "expired t t"),
+        (etcd, batch, "expired t t"),
+        (etcd, "release('f', '{token}', exit_code => 0)", "released f"),
+        (etcd, "force_release('f')", "expired t postgres t"),
+        ("acquire('f')", "force_release('f')", "expired t postgres t"),
+        ("acquire('f')", "acquire('f')", "expired t t"),
+        ("acquire('f')", "release('f', '{token}')", "released f"),
+    ] {
+        session
+            .must("delete from fencegate.current_token; delete from fencegate.ended_lease")
+            .await;
+        let token = session.text(&format!("select fencegate.{begin}")).await;
+        session.must(expire).await;
+        session
+            .must(&format!("select fencegate.{}", end.replace("{token}", &token)))
+            .await;
+        assert_eq!(session.text(entry).await, expected, "{end} after {begin}");
+    }
+}
+
+#[tokio::test]
+async fn log_of_postgres_names_the_fence_of_a_terminated_writer() {
+    let (mut backend, mut session) = backend().await;
+    let mut writer = backend.session().await;
+    let token = writer.acquire("billing").await;
+    writer.begin("read committed").await;
+    writer.enter("billing", &token).await.unwrap();
+    session.expire("billing").await;
+    session.acquire("billing").await;
+    writer.assert_terminated().await;
+    let log = backend.postgres.as_mut().unwrap().process().log();
+    let ended = format!("fencegate: ended session {},", writer.pid);
+    let line = log.lines().find(|line| line.contains(&ended));
+    assert!(line.is_some_and(|line| line.ends_with("\"billing\"")), "{log}");
+}
+
 /// The holder releases its lock and its token at once, and the next holder of the lock is faster.
 #[tokio::test]
 async fn release_that_is_overtaken_is_no_takeover() {

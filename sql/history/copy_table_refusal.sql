@@ -1,0 +1,44 @@
+-- Copies the latest refusal of a protected table, before that of another table replaces it. A gateway calls
+-- this every few seconds, and `fencegate run` when its job has ended. Most calls write nothing. The refusals
+-- of the latest 1,000 tables are kept.
+--
+-- `run` passes its fence and the number of its token. If that lease was lost, the fence is added to each
+-- refusal of a stale token since then. That is no proof that the write was the job's.
+create or replace function fencegate.copy_table_refusal(fence text default null, number bigint default null)
+    returns void
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set jit = off
+    set lock_timeout = '1s'
+as $$
+declare
+    refusal record;
+    lost_at timestamptz;
+begin
+    if current_setting('transaction_read_only')::boolean then
+        return;
+    end if;
+    select * into refusal from fencegate.uncopied_refusal();
+    if found then
+        insert into fencegate.copied_refusal as c (table_hash, at, reason)
+        values (refusal.table_hash, refusal.at, refusal.reason)
+            on conflict (table_hash) do update
+           set at = excluded.at, reason = excluded.reason, copied_at = excluded.copied_at, lost_fences = '{}'
+         -- Another caller may have copied this refusal meanwhile, or a later one.
+         where c.at <= excluded.at and (c.at, c.reason) <> (excluded.at, excluded.reason);
+        delete from fencegate.copied_refusal
+         where table_hash in (select c.table_hash from fencegate.copied_refusal c
+                               order by c.at desc, c.copied_at desc offset 1000);
+    end if;
+    if fence is null then
+        return;
+    end if;
+    perform fencegate.require_lease_privilege();
+    select date_trunc('second', coalesce(e.taken_over_at, e.ended_at)) into lost_at
+      from fencegate.ended_lease e
+     where e.fence = copy_table_refusal.fence collate "C" and e.number = copy_table_refusal.number
+       and (e.outcome in ('expired', 'forced') or e.taken_over_at is not null);
+    if found then
+        update fencegate.copied_refusal c set lost_fences = c.lost_fences || fence
+         where c.at >= lost_at and c.reason = 'stale' and fence <> all (c.lost_fences);
+    end if;
+end;
+$$;
