@@ -5,11 +5,16 @@
 //! All of this is advice. Only the leases decide who may write.
 
 use std::{
-    collections::BTreeSet, fmt::Display, panic::AssertUnwindSafe, pin::pin, sync::atomic::Ordering,
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::atomic::Ordering,
     time::Duration,
 };
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, mpsc},
     time::{sleep, timeout},
@@ -147,8 +152,10 @@ where
     E: From<P::Error> + Display,
 {
     let (new_owners, started) = mpsc::unbounded_channel();
+    let backoffs = Backoffs::default();
     let mut member = Member {
         provider,
+        backoffs: &backoffs,
         group,
         ttl,
         slot: None,
@@ -167,6 +174,7 @@ where
     });
     let runner = Runner {
         provider,
+        backoffs: &backoffs,
         ttl,
         requests: Semaphore::new(MAX_REQUESTS),
     };
@@ -188,9 +196,19 @@ struct Owner {
     stop: CancellationToken,
 }
 
+/// The pause after a failure. The fence does not count toward the quota meanwhile: it is free, so another
+/// member could count it, too, and then no member would have room for a healthy fence.
+struct Backoff {
+    pause: Duration,
+    since: Moment,
+}
+
+type Backoffs = Mutex<BTreeMap<FenceName, Backoff>>;
+
 /// Decides which fences this process owns.
 struct Member<'a, P: ShareProvider> {
     provider: &'a P,
+    backoffs: &'a Backoffs,
     group: FenceName,
     ttl: Duration,
     slot: Option<Lease<P>>,
@@ -229,6 +247,7 @@ impl<P: ShareProvider> Member<'_, P> {
             held: 0,
             candidates: Vec::new(),
         };
+        self.backoffs.lock().retain(|fence, _| listed.contains(fence));
         let quota = self.provider.advise(request.clone()).await?.quota;
         // The oldest owners stay. Without a quota all do: after an outage, the slot's renewal may be under
         // way.
@@ -243,7 +262,8 @@ impl<P: ShareProvider> Member<'_, P> {
         if quota.is_some_and(|quota| self.owners.len() < quota) {
             let owned: BTreeSet<_> = self.owners.iter().map(|owner| owner.fence.clone()).collect();
             request.held = owned.len();
-            request.candidates = listed.difference(&owned).cloned().collect();
+            let others = listed.difference(&owned).filter(|fence| !self.is_pausing(fence));
+            request.candidates = others.cloned().collect();
             for fence in self.provider.advise(request).await?.free {
                 let stop = CancellationToken::new();
                 let owner = Owner { fence, stop };
@@ -252,6 +272,12 @@ impl<P: ShareProvider> Member<'_, P> {
             }
         }
         Ok(())
+    }
+
+    fn is_pausing(&self, fence: &FenceName) -> bool {
+        let backoffs = self.backoffs.lock();
+        let backoff = backoffs.get(fence);
+        backoff.is_some_and(|backoff| backoff.since.elapsed() < backoff.pause)
     }
 
     /// Returns the name of the member's slot. Without one, it waits for a slot, and keeps its fences.
@@ -289,6 +315,7 @@ where
 /// Runs the owners of a member.
 struct Runner<'a, P> {
     provider: &'a P,
+    backoffs: &'a Backoffs,
     ttl: Duration,
     requests: Semaphore,
 }
@@ -310,26 +337,22 @@ impl<P: ShareProvider> Runner<'_, P> {
         }
     }
 
-    /// Holds a fence, and acquires it again after each failure. During the pause, the owner counts toward the
-    /// quota, so that a failing fence makes no other one move.
+    /// Holds a fence. After a failure, the member does not ask for it again until a pause is over.
     async fn run_owner<E: Display>(&self, owner: Owner, work: &impl AsyncFn(&Lease<P>) -> Result<(), E>) {
         let _ended = owner.stop.clone().drop_guard();
-        let mut pause = PAUSE;
-        while !owner.stop.is_cancelled() {
-            let began = Moment::now();
-            let Err(error) = self.hold(&owner, work).await else {
-                return;
-            };
+        let began = Moment::now();
+        let result = self.hold(&owner, work).await;
+        let last = self.backoffs.lock().remove(&owner.fence);
+        if let Err(error) = result {
             tracing::error!(fence = %owner.fence, error, "work failed");
-            if began.elapsed() > self.ttl {
-                pause = PAUSE;
-            }
-            let _ = timeout(pause, owner.stop.cancelled()).await;
-            pause = (pause * 2).min(self.ttl).max(PAUSE);
+            let last = last.filter(|_| began.elapsed() <= self.ttl);
+            let pause = last.map_or(PAUSE, |last| (last.pause * 2).min(self.ttl).max(PAUSE));
+            let since = Moment::now();
+            self.backoffs.lock().insert(owner.fence, Backoff { pause, since });
         }
     }
 
-    /// Runs the work under one lease. Returns the message of a failure after which the owner tries again.
+    /// Runs the work under one lease. Returns the message of a failure that calls for a pause.
     async fn hold<E: Display>(
         &self,
         owner: &Owner,

@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._lease.context import context_without_leases, unguarded
 from .._lease.errors import LeaseLost, LockHeld, is_outage, logger, message
@@ -32,9 +32,20 @@ PAUSE = 1.0
 MAX_REQUESTS = 4
 
 
+class _Backoff(NamedTuple):
+    """The pause after a failure.
+
+    The fence does not count toward the quota meanwhile. It is free, so another member could count it, too,
+    and then no member would have room for a healthy fence.
+    """
+
+    pause: float
+    until: float
+
+
 def share(slots: Lock, names: Names, lock: Callable[[str], Lock], work: Callable[[Lease], Any]) -> None:
     turns = threading.Semaphore(MAX_REQUESTS)
-    member = _Member(slots, lambda name: _ThreadOwner(lock(name), work, turns))
+    member = _Member(slots, lambda name, backoffs: _ThreadOwner(lock(name), work, backoffs, turns))
 
     def read_names() -> None:
         with member.reading_names():
@@ -65,7 +76,7 @@ async def share_async(
     slots: Lock, names: Names, lock: Callable[[str], Lock], work: Callable[[Lease], Awaitable[Any]]
 ) -> None:
     turns = asyncio.Semaphore(MAX_REQUESTS)
-    member = _Member(slots, lambda name: _TaskOwner(lock(name), work, turns))
+    member = _Member(slots, lambda name, backoffs: _TaskOwner(lock(name), work, backoffs, turns))
 
     async def read_names() -> None:
         with member.reading_names():
@@ -92,7 +103,7 @@ async def share_async(
 class _Member[Owner: _Owner]:
     """The names and the fences of one call of `share`. It keeps them while it campaigns for a new slot."""
 
-    def __init__(self, slots: Lock, start_owner: Callable[[str], Owner]) -> None:
+    def __init__(self, slots: Lock, start_owner: Callable[[str, dict[str, _Backoff]], Owner]) -> None:
         self._group, self._service, self._start_owner = slots.name, slots._service, start_owner
         self._names: frozenset[str] = frozenset()
         self._has_names = False
@@ -100,6 +111,7 @@ class _Member[Owner: _Owner]:
         self._owners: dict[str, Owner] = {}
         # Those that were stopped, and whose work may still run.
         self._leaving: list[Owner] = []
+        self._backoffs: dict[str, _Backoff] = {}
 
     @contextmanager
     def reading_names(self) -> Iterator[None]:
@@ -117,6 +129,8 @@ class _Member[Owner: _Owner]:
         names = frozenset(given)
         for name in names:
             require_name(name)
+        for name in self._names - names:
+            self._backoffs.pop(name, None)
         self._names, self._has_names = names, True
 
     @contextmanager
@@ -132,7 +146,8 @@ class _Member[Owner: _Owner]:
         return self._service.share(slot.name, len(self._names), 0, ()).quota
 
     def request_free(self, slot: Lease) -> Collection[str]:
-        others = self._names.difference(self._owners)
+        pausing = (name for name, backoff in self._backoffs.copy().items() if clock() < backoff.until)
+        others = self._names.difference(self._owners, pausing)
         return self._service.share(slot.name, len(self._names), len(self._owners), others).free
 
     def keep(self, quota: int | None) -> bool:
@@ -146,7 +161,7 @@ class _Member[Owner: _Owner]:
 
     def acquire(self, free: Iterable[str]) -> None:
         for name in free:
-            self._owners[name] = self._start_owner(name)
+            self._owners[name] = self._start_owner(name, self._backoffs)
 
     def leave(self) -> list[Owner]:
         """Call it after the slot's release, so that the others have room for each fence that becomes free."""
@@ -162,20 +177,19 @@ class _Member[Owner: _Owner]:
 
 
 class _Owner(ABC):
-    """Acquires one fence, and runs its work. After a failure it pauses, and begins again."""
+    """Acquires one fence, and runs its work until it fails, or the fence has to move or is lost."""
 
-    def __init__(self, lock: Lock, work: Callable[[Lease], Any]) -> None:
-        self._lock, self._work = lock, work
+    def __init__(self, lock: Lock, work: Callable[[Lease], Any], backoffs: dict[str, _Backoff]) -> None:
+        self._lock, self._work, self._backoffs = lock, work, backoffs
         # Set while the work runs, or waits for its next call.
         self._lease: Lease | None = None
         self._stopped = threading.Event()
-        self._pause = 0.0
 
     @abstractmethod
     def is_alive(self) -> bool: ...
 
     def has_fence(self) -> bool:
-        """Also true during the acquisition, and during the pause after a failure."""
+        """Also true during the acquisition and the release."""
         lease = self._lease
         return self.is_alive() and not (lease and lease._is_lost())
 
@@ -197,40 +211,41 @@ class _Owner(ABC):
         finally:
             self._lease = None
 
-    def _retries(self, error: Exception, began: float) -> bool:
-        """Logs a failure, and sets the pause. After a loss or an outage, the next poll decides."""
-        name, ttl = self._lock.name, self._lock._options.ttl
-        if isinstance(error, LeaseLost) or (is_outage(error) and self._lock._service.has_failed_since(began)):
-            logger.warning("the work for %r was interrupted: %s", name, message(error))
-            return False
-        if self._stopped.is_set():
-            logger.error("the work for %r has failed", name, exc_info=error)
-            return False
-        self._pause = PAUSE if clock() > began + ttl else max(PAUSE, min(2 * self._pause, ttl))
-        logger.error("the work for %r has failed, and restarts in %g s", name, self._pause, exc_info=error)
-        return True
+    @contextmanager
+    def _logging_failure(self) -> Iterator[None]:
+        """A failure of the work is followed by a pause. A loss or an outage is not."""
+        name, ttl, began = self._lock.name, self._lock._options.ttl, clock()
+        last = self._backoffs.pop(name, None)
+        try:
+            yield
+        except Exception as error:
+            is_own_outage = is_outage(error) and self._lock._service.has_failed_since(began)
+            if is_own_outage or isinstance(error, LeaseLost):
+                logger.warning("the work for %r was interrupted: %s", name, message(error))
+                return
+            pause = max(PAUSE, min(2 * last.pause, ttl)) if last and clock() < began + ttl else PAUSE
+            self._backoffs[name] = _Backoff(pause, clock() + pause)
+            restart = "" if self._stopped.is_set() else f", and restarts in {pause:g} s"
+            logger.exception("the work for %r has failed%s", name, restart)
 
 
 class _ThreadOwner(_Owner):
-    def __init__(self, lock: Lock, work: Callable[[Lease], Any], turns: threading.Semaphore) -> None:
-        super().__init__(lock, work)
+    def __init__(
+        self,
+        lock: Lock,
+        work: Callable[[Lease], Any],
+        backoffs: dict[str, _Backoff],
+        turns: threading.Semaphore,
+    ) -> None:
+        super().__init__(lock, work, backoffs)
         self._turns = turns
-        self.thread = in_thread(self._run, f"fencegate {lock.name}")
+        self.thread = in_thread(self._hold, f"fencegate {lock.name}")
 
     def is_alive(self) -> bool:
         return self.thread.is_alive()
 
-    def _run(self) -> None:
-        while not self._stopped.wait(self._pause):
-            began = clock()
-            try:
-                return self._hold()
-            except Exception as error:
-                if not self._retries(error, began):
-                    return
-
     def _hold(self) -> None:
-        with ExitStack() as turn_of_release, ExitStack() as block:
+        with self._logging_failure(), ExitStack() as turn_of_release, ExitStack() as block:
             with self._turns:
                 if self._stopped.is_set():
                     return
@@ -246,8 +261,14 @@ class _ThreadOwner(_Owner):
 
 
 class _TaskOwner(_Owner):
-    def __init__(self, lock: Lock, work: Callable[[Lease], Any], turns: asyncio.Semaphore) -> None:
-        super().__init__(lock, work)
+    def __init__(
+        self,
+        lock: Lock,
+        work: Callable[[Lease], Any],
+        backoffs: dict[str, _Backoff],
+        turns: asyncio.Semaphore,
+    ) -> None:
+        super().__init__(lock, work, backoffs)
         self._turns = turns
         self._is_releasing = False
         self.task = asyncio.create_task(
@@ -266,16 +287,8 @@ class _TaskOwner(_Owner):
             self.task.cancel()
 
     async def _run(self) -> None:
-        while True:
-            began = clock()
-            try:
-                return await self._hold()
-            except Exception as error:
-                if not self._retries(error, began):
-                    return
-            finally:
-                self._is_releasing = False
-            await asyncio.sleep(self._pause)
+        with self._logging_failure():
+            await self._hold()
 
     async def _hold(self) -> None:
         async with AsyncExitStack() as turn_of_release, AsyncExitStack() as block:

@@ -11,6 +11,15 @@ import { hold, type Election, type Work } from './jobs.ts'
 /** Between two calls of work that returns, and after its first failure. */
 const PAUSE = 1000
 
+/**
+ * The pause after a failure. The fence does not count toward the quota meanwhile: it is free, so another
+ * member could count it, too, and then no member would have room for a healthy fence.
+ */
+export interface Backoff {
+  pause: number
+  until: number
+}
+
 export interface OwnerSettings {
   /** Does not wait for another holder. */
   acquire(name: string, signal: AbortSignal): Promise<Lease>
@@ -18,13 +27,14 @@ export interface OwnerSettings {
   ttl: number
   election: Omit<Election, 'acquire'>
   acquisitions: Semaphore
+  backoffs: Map<string, Backoff>
 }
 
 export class Owner {
   readonly #name: string
   readonly #settings: OwnerSettings
   readonly #stop = new AbortController()
-  /** Undefined between two attempts. */
+  /** Undefined before the acquisition, and after the release. */
   #lease: Lease | undefined
   #hasEnded = false
 
@@ -33,7 +43,7 @@ export class Owner {
     this.#settings = settings
   }
 
-  /** True also during the release and the pause after a failure. A new owner would retry at once. */
+  /** True also during the release after a failure. A new owner would retry before the pause. */
   get isActive(): boolean {
     return !this.#hasEnded && !this.#lease?.ownSignal.aborted
   }
@@ -46,19 +56,17 @@ export class Owner {
 
   /** Never throws: the failure of one fence must not stop the others. */
   async run(): Promise<void> {
-    const { signal } = this.#stop
-    const { ttl } = this.#settings
-    for (let pause = PAUSE; !signal.aborted; pause = Math.min(2 * pause, Math.max(ttl, PAUSE))) {
-      const began = now()
-      try {
-        await this.#attempt()
-        break
-      } catch (error) {
-        if (now() - began > ttl) pause = PAUSE
-        const next = signal.aborted ? '' : `, and restarts in ${pause} ms`
-        warn(`the work for "${this.#name}" has failed${next}`, inspect(error))
-        await sleep(pause, undefined, { signal }).catch(ignore)
-      }
+    const { ttl, backoffs } = this.#settings
+    const began = now()
+    const last = backoffs.get(this.#name)
+    backoffs.delete(this.#name)
+    try {
+      await this.#attempt()
+    } catch (error) {
+      const pause = last && now() - began <= ttl ? Math.max(PAUSE, Math.min(2 * last.pause, ttl)) : PAUSE
+      backoffs.set(this.#name, { pause, until: now() + pause })
+      const next = this.#stop.signal.aborted ? '' : `, and restarts in ${pause} ms`
+      warn(`the work for "${this.#name}" has failed${next}`, inspect(error))
     }
     this.#hasEnded = true
   }

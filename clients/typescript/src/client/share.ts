@@ -3,7 +3,7 @@
  * server tells each member its quota. That is only advice: the lease of each fence decides who writes.
  */
 import { Semaphore } from '../connection/semaphore.ts'
-import { within } from '../lease/clock.ts'
+import { now, within } from '../lease/clock.ts'
 import { ignore, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
 import type { LeaseProvider } from '../service/acquisition.ts'
@@ -20,7 +20,7 @@ type NameList = readonly string[] | ReadonlySet<string>
 /** The locks that `share` divides, or a function that returns them. */
 export type SharedNames = NameList | (() => NameList | PromiseLike<NameList>)
 
-export interface Group extends Omit<OwnerSettings, 'acquisitions'> {
+export interface Group extends Omit<OwnerSettings, 'acquisitions' | 'backoffs'> {
   name: string
   names: SharedNames
   /** Acquires a slot. */
@@ -43,7 +43,7 @@ export class Member {
 
   constructor(group: Group) {
     this.#group = group
-    this.#settings = { ...group, acquisitions: new Semaphore(MAX_ACQUISITIONS) }
+    this.#settings = { ...group, acquisitions: new Semaphore(MAX_ACQUISITIONS), backoffs: new Map() }
     this.#waiter = new Waiter(Infinity, group.signal)
   }
 
@@ -118,7 +118,10 @@ export class Member {
     // There is no quota while the slot's renewal is late, as after an outage. The member then keeps all.
     this.#keepOldest(quota ?? Infinity)
     if (this.#owners.size >= (quota ?? 0)) return
-    const candidates = [...this.#names].filter((name) => !this.#owners.has(name))
+    const { backoffs } = this.#settings
+    for (const name of backoffs.keys()) if (!this.#names.has(name)) backoffs.delete(name)
+    const isPausing = (name: string) => now() < (backoffs.get(name)?.until ?? -Infinity)
+    const candidates = [...this.#names].filter((name) => !this.#owners.has(name) && !isPausing(name))
     const { free } = await advise(this.#owners.size, candidates)
     for (const name of free) this.#start(name)
   }
