@@ -16,7 +16,7 @@ async function loadEvents(fence, known = []) {
   if (!response.ok) return known;
   const received = (await response.text()).split('\n\n').filter(Boolean).map(parseEvent).reverse();
   const events = [...received, ...known.filter((old) => !received.some(({ id }) => id === old.id))];
-  return events.sort((a, b) => new Date(b.at) - new Date(a.at)).slice(0, MAX_ROWS);
+  return events.sort(newestFirst).slice(0, MAX_ROWS);
 }
 
 function writeText({ table, key, rows, change, function: called }) {

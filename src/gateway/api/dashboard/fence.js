@@ -1,6 +1,6 @@
 // The page of one fence.
 
-const MAX_ROWS = 25, MAX_REFUSALS = 200, MAX_HOLDERS = 100, FIRST_HOLDERS = 8;
+const MAX_ROWS = 25, MAX_REFUSALS = 200, MAX_TABLES = 100, MAX_HOLDERS = 100, FIRST_HOLDERS = 8;
 
 let showsAll = false;
 
@@ -17,7 +17,7 @@ async function loadFence(fence) {
     main: get(path),
     served: get('/v1/served'),
     events: loadEvents(fence, answers.events),
-    overview: get('/v1/troubles', { prefix: fence, limit: 1 }),
+    overview: get('/v1/troubles', { prefix: fence, limit: MAX_TABLES }),
   });
   if (!isReadable(first.main)) return first;
   const rest = await awaitAll({
@@ -74,15 +74,18 @@ function recordsSection({ body, error }) {
     body.next && note('These are the first ' + MAX_ROWS + '.'));
 }
 
+function rejectionRow(it) {
+  const text = refusalText(it.reason, it.presented, it.current, it.source === 'report');
+  return entry(bad(text), it.at, refusalDetails(it));
+}
+
 function rejectionsSection(fence, { rejections: { body, error }, overview }) {
-  const title = 'Refused and reported writes', byTable = overview.body.table_refusal;
+  const title = 'Refused and reported writes';
   if (error) return section(title, problem(error));
-  const rows = body.rejections.slice(0, MAX_ROWS).map((it) => entry(
-    bad(refusalText(it.reason, it.presented, it.current, it.source === 'report')),
-    it.at, refusalDetails(it)));
-  if (byTable?.fence === fence) {
-    rows.unshift(entry([bad(`Refused by ${byTable.table}. `), tableRefusalText(byTable)], byTable.at, []));
-  }
+  const byTables = (overview.body.table_refusals ?? [])
+    .filter((refusal) => refusal.fence === fence || refusal.lost_fences?.includes(fence));
+  const rows = [...body.rejections.slice(0, MAX_ROWS), ...byTables].sort(newestFirst)
+    .map((refusal) => byTables.includes(refusal) ? tableRefusalEntry(refusal) : rejectionRow(refusal));
   return rows.length > 0 && section(title, rows, body.rejections.length > MAX_ROWS && note(
     `Only ${MAX_ROWS} are shown. This lists more:`,
     command(`fencegate rejections --fence=${shellWord(fence)} --limit 1000`)));
@@ -101,7 +104,7 @@ function fencePage(fence, parts) {
       column(fenceSection(parts.main), recordsSection(parts.records)),
       column(rejectionsSection(fence, parts), eventsSection(parts.events),
         servedSection(fence, parts.served))),
-    tableRefusalsNote(parts.overview.body),
+    tableRefusalsNote(parts.overview.body, { limit: MAX_TABLES }),
   ];
 }
 

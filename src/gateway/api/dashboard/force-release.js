@@ -5,7 +5,7 @@
  * ends this lease, and no later one. After a failed request, it also has the typed `reason` and the `error`.
  */
 let confirmation = null;
-/** The `text` of a warning, and the `holder` that it is about. Null stands for the holder in the next answer. */
+/** The `text` of a warning, and the `holder` that it is about. Null is the holder in the next answer. */
 let releaseWarning = null;
 
 /** Tells holders apart. A holder without a token leaves the fence's number as it is. */

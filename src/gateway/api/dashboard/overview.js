@@ -5,7 +5,7 @@ const LISTS = {
 };
 const FIRST_ROWS = 8, MORE_ROWS = 50, MAX_LIMIT = 200;
 
-let view = { search: '', ...startOfList(listInUrl()) };
+let view = viewInUrl();
 
 const searchText = () => view.search.trim();
 const isListed = (list) => view.list ? view.list === list : list !== 'free' || searchText() !== '';
@@ -14,9 +14,14 @@ function startOfList(list) {
   return { list, limit: list ? MORE_ROWS : FIRST_ROWS };
 }
 
-function listInUrl() {
-  const list = new URLSearchParams(location.search).get('list');
-  return Object.hasOwn(LISTS, list) ? list : '';
+function viewInUrl() {
+  const query = new URLSearchParams(location.search), list = query.get('list');
+  return { search: query.get('search') ?? '', ...startOfList(Object.hasOwn(LISTS, list) ? list : '') };
+}
+
+function viewUrl({ list, search }) {
+  const query = new URLSearchParams({ ...list && { list }, ...search && { search } });
+  return location.pathname + (query.size ? '?' + query : '');
 }
 
 async function loadOverview() {
@@ -27,7 +32,7 @@ async function loadOverview() {
     free: get('/v1/fences', { search, limit, free: true }),
     served: get('/v1/served'),
   });
-  const { refusals = [], troubles = [] } = isListed('troubles') ? parts.main.body : {};
+  const { refusals = [], troubled_leases: troubles = [] } = isListed('troubles') ? parts.main.body : {};
   return { ...parts, overview: parts.main, histories: await loadHistories([...refusals, ...troubles]) };
 }
 
@@ -81,20 +86,21 @@ function overviewPage({ main, free, served }) {
   return [
     lostProtectionAlerts(main.body),
     filterBar(), isEmpty ? emptySection(free.body.fences.length > 0) : sections, tables,
-    !view.list && !searchText() && [servedSection('', served), tableRefusalsNote(main.body)],
+    !view.list && !searchText() && servedSection('', served),
+    (isListed('troubles') || isListed('tables')) && tableRefusalsNote(main.body, view),
   ];
 }
 
 function changeView(change) {
   view = { ...view, ...change };
-  // So that a reload keeps the list.
-  if ('list' in change) history.replaceState(null, '', view.list ? '?list=' + view.list : location.pathname);
+  // So that a reload keeps the list and the search.
+  history.replaceState(null, '', viewUrl(view));
   refresh();
 }
 
-// Back may lead to a URL with another list.
+// Back may lead to a URL with another list or search.
 addEventListener('popstate', () => {
-  if (listInUrl() !== view.list) view = { ...view, ...startOfList(listInUrl()) };
+  if (viewUrl(viewInUrl()) !== viewUrl(view)) view = viewInUrl();
 });
 addEventListener('input', ({ target }) => {
   if (target.id === 'search') changeView({ search: target.value });

@@ -12,39 +12,55 @@ const TABLE_REFUSALS = {
   truncate: 'A truncate would have removed the rows of every fence',
 };
 
-function tableRow({ table, fence, column, fence_prefix: prefix = '', mode, operations }) {
+const refusedTable = ({ table }) => table ?? '(renamed or dropped)';
+const tableRefusalReason = ({ reason }) => TABLE_REFUSALS[reason] ?? reason;
+
+function tableRow({ table, fence, column, fence_prefix: prefix = '', mode, operations }, refusal) {
   const guard = fence ? ['fence ', link(fence)]
     : column ? `fence in column ${column}` + (prefix && `, with the prefix ${prefix}`) : 'any fence';
   const state = mode === 'report' ? badge('warn', mode) : badge(TABLE_MODES[mode] ? 'plain' : 'bad', mode);
   const scope = operations ? `, only for ${operations.join(' and ')}` : '';
-  return listRow(table, state, faint(TABLE_MODES[mode]), [guard, scope]);
+  const latest = refusal && detail(`Latest refusal at ${time(refusal.at)}. ${tableRefusalReason(refusal)}.`);
+  return listRow(table, state, [faint(TABLE_MODES[mode]), latest], [guard, scope]);
 }
 
-function tablesSection({ protected_tables: tables = [], protected_table_count: total = 0 }) {
+function tablesSection(overview) {
+  const { protected_tables: tables = [], protected_table_count: total = 0 } = overview;
+  const row = (it) => tableRow(it, overview.table_refusals?.find(({ table }) => table === it.table));
   return listSection({
     list: 'tables', title: 'Protected tables', summary: counted(total, 'table'),
-    legend: 'Checked once a minute', rows: tables.map(tableRow), hasMore: tables.length < total,
+    legend: 'Checked once a minute', rows: tables.map(row), hasMore: tables.length < total,
   });
 }
 
-/** Tells that a list may lack the refusals of tables, because a later one of another table replaces them. */
-function tableRefusalsNote({ protected_table_count: tables = 0 }) {
-  return tables > 0 && note(
-    'Of the writes that protected tables refuse, only the latest in the whole database is kept. '
-    + 'The log of Postgres has all.');
+/** Says which refusals of tables a page may lack, given the limit and the search of its request. */
+function tableRefusalsNote(overview, { limit, search }) {
+  const { protected_table_count: tables = 0, table_refusals: refusals = [], jobs } = overview;
+  // A search hides whether there are other tables. Only Postgres has them, and only Postgres lists jobs.
+  return (tables > 0 || refusals.length > 0 || search && jobs) && note(
+    'Only the latest refusal of each protected table is kept. It can be missing if another one followed '
+    + 'within seconds, or while no gateway ran. The log of Postgres has all.',
+    refusals.length === limit && ` Only the newest ${limit} were loaded, so search for an older one.`);
 }
 
-function tableRefusalText({ reason }) {
-  return [TABLE_REFUSALS[reason] ?? reason, detail('The latest refusal by a protected table.')];
+/** A table in optional mode cannot name the writer. A job that had lost its lease is likely, but no proof. */
+function lostJobsText(fences) {
+  return fences.map((fence) => detail('At that time, the job ', link(fence), ' ran with a lost lease.'));
 }
 
-/** Returns the row for the latest refusal, if it is recent and matches the search. */
 function tableRefusalRow(refusal) {
-  if (!refusal || !isRecent(refusal.at)) return null;
-  const { table, fence, at } = refusal, search = searchText().toLowerCase();
-  if (![table, fence].some((name) => (name ?? '').toLowerCase().includes(search))) return null;
-  const name = table ?? '(renamed or dropped)';
-  return listRow(name, badge('bad', 'write refused'), tableRefusalText(refusal), incidentTime(at));
+  const { fence, lost_fences: lostFences = [] } = refusal;
+  const text =
+    [tableRefusalReason(refusal), fence && detail('Fence ', link(fence)), lostJobsText(lostFences)];
+  return listRow(refusedTable(refusal), badge('bad', 'write refused'), text, incidentTime(refusal.at));
+}
+
+/** The row on the page of a fence, which leads to the table. */
+function tableRefusalEntry(refusal) {
+  const { table, fence, at } = refusal;
+  const name = table ? make('a', { href: viewUrl({ search: table }) }, table) : refusedTable(refusal);
+  return entry([bad('Refused by '), name, '. ', tableRefusalReason(refusal)], at,
+    [!fence && 'At that time, this job ran with a lost lease']);
 }
 
 const NO_TOKEN_ADVICE = 'No write to a protected table has carried its token, so tables in optional mode may '

@@ -12,6 +12,8 @@ function duration(ms) {
 /** Returns the time from a moment to the last answer, so that nothing moves while the gateway is silent. */
 const since = (at, now = answeredAt) => duration(Math.max(1000, now - new Date(at)));
 
+const newestFirst = (a, b) => new Date(b.at) - new Date(a.at);
+
 function time(at) {
   const date = new Date(at), isToday = date.toDateString() === new Date().toDateString();
   return date.toLocaleString([], { dateStyle: isToday ? undefined : 'short', timeStyle: 'medium' });

@@ -62,8 +62,9 @@ function refusalMark({ at, reason, presented, current, source, count }, { x }) {
 
 function holderDetails(holder) {
   const { forced_by: forcedBy, force_reason: reason, taken_over_at: takenOverAt } = holder;
-  // A job with `once` keeps its outcome if only its reservation is ended.
-  const action = holder.outcome === 'forced' || holder.scheduled_for ? 'Forced' : 'Reservation ended';
+  // An expired lease keeps its outcome. So does a job with `once`, if only its reservation is ended.
+  const action = holder.outcome === 'expired' ? 'Forced after its expiry'
+    : holder.outcome === 'forced' || holder.scheduled_for ? 'Forced' : 'Reservation ended';
   return make('div', { class: 'wide faint small' },
     period(holder.granted_at, holder.ended_at), takenOverAt && ', taken over at ' + time(takenOverAt),
     forcedBy && make('div', {}, `${action} by ${forcedBy}` + (reason ? ': ' + reason : '')));

@@ -4,7 +4,6 @@ const TROUBLE_PERIOD = 24 * 3600 * 1000;
 const TROUBLES = { failed: 'failed', expired: 'lease expired', forced: 'forced release' };
 
 const isRecent = (at) => answeredAt - new Date(at) < TROUBLE_PERIOD;
-const troubleTime = (lease) => lease.taken_over_at ?? lease.ended_at;
 const incidentKey = ({ fence, at }) => JSON.stringify([fence, at]);
 const historyOf = (incident) => answers.histories.get(incidentKey(incident)) ?? [];
 
@@ -50,39 +49,30 @@ function refusalRow(refusal) {
   return fenceRow(refusal.fence, state, text, incidentTime(refusal.at));
 }
 
-function refusalsSection({ refusals = [], table_refusal: tableRefusal }) {
+/** Lists the refusals of fences and of tables. Writes that were only reported come last. */
+function refusalsSection({ refusals = [], table_refusals: tableRefusals = [] }) {
+  const all = [...refusals, ...tableRefusals.filter(({ at }) => isRecent(at))];
+  all.sort((a, b) => (a.source === 'report') - (b.source === 'report') || newestFirst(a, b));
+  const row = (refusal) => refusals.includes(refusal) ? refusalRow(refusal) : tableRefusalRow(refusal);
   return listSection({
     list: 'troubles', title: 'Refused writes', summary: 'in the last 24 hours',
-    legend: refusals.length > 0 && 'The newest of each fence',
-    rows: [tableRefusalRow(tableRefusal), ...refusals.map(refusalRow)].filter(Boolean),
-    hasMore: refusals.length === view.limit,
+    legend: 'The newest of each fence and table',
+    rows: all.slice(0, view.limit).map(row), hasMore: all.length >= view.limit,
   });
 }
 
-/** Returns a fence's newest lease that has ended badly, even if a refused write has followed it. */
-function leaseTrouble(trouble) {
-  const history = historyOf(trouble);
-  if (trouble.trouble !== 'refused') {
-    return { ...trouble, lease: history.find(({ outcome }) => outcome === trouble.trouble) };
-  }
-  const lease = history.find((it) => TROUBLES[it.outcome] && isRecent(troubleTime(it)));
-  return lease && { fence: trouble.fence, trouble: lease.outcome, at: troubleTime(lease), lease };
-}
-
-function troubleRow({ fence, trouble, at, lease }) {
+function troubleRow({ fence, trouble, at }) {
+  const lease = historyOf({ fence, at }).find(({ outcome }) => outcome === trouble);
   const state = badge('warn', TROUBLES[trouble] ?? trouble);
   return fenceRow(fence, state, lease && leaseEndText(lease), incidentTime(at));
 }
 
-function troublesSection({ troubles, jobs }) {
+function troublesSection({ troubled_leases: troubles = [], jobs }) {
   const hasMore = troubles.length === view.limit;
   const isShownAsJob = ({ fence, trouble }) =>
     !view.list && !hasMore && jobs?.some((job) => job.fence === fence && job.last_outcome === trouble);
-  const shown = troubles.map(leaseTrouble).filter((it) => it && !isShownAsJob(it));
-  shown.sort((a, b) => new Date(b.at) - new Date(a.at));
-  // If all of them are refused writes, the card above has the button for more.
-  return shown.length > 0 && listSection({
+  return listSection({
     list: 'troubles', title: 'Failed and lost leases', summary: 'in the last 24 hours',
-    rows: shown.map(troubleRow), hasMore,
+    rows: troubles.filter((trouble) => !isShownAsJob(trouble)).map(troubleRow), hasMore,
   });
 }

@@ -6,8 +6,10 @@ use super::browser::{Browser, ENTER, ESCAPE};
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway},
     support::{
-        Proxy,
+        Proxy, Session,
         etcd::EtcdLockClient,
+        eventually,
+        eventually::CONDITION_TIMEOUT,
         gateway::{ClientsFile, HttpClient},
     },
 };
@@ -135,4 +137,37 @@ async fn confirmation_is_not_offered_to_the_next_key() {
     browser.sign_in(next_clients.key("grace")).await;
     browser.shows("Held by").await;
     assert!(!browser.text().await.contains("End the lease"));
+}
+
+#[tokio::test]
+async fn lease_that_expires_during_the_confirmation_stays_expired() {
+    let backend = GatewayBackend::postgres().await;
+    let gateway = backend
+        .gateway_with(|config| config.allow_force_release = true)
+        .await;
+    let client = gateway.client();
+    let token = client.acquire_for("billing", "5m").await;
+    let browser = Browser::open(&client).await;
+    browser.visit(&client, "/#billing").await;
+    open_confirmation(&browser).await;
+
+    Session::open(&backend.store).await.expire("billing").await;
+    browser.shows("token 1\nexpired").await;
+    let history = async || client.get("/v1/fences/billing/history").await.json();
+    let expired_at = history().await["history"][0]["ended_at"].clone();
+    confirm(&browser, "it hangs").await;
+    // The token of an expired lease can write until it is revoked.
+    eventually(CONDITION_TIMEOUT, async || {
+        client.check("billing", &token).await.status != 200
+    })
+    .await;
+    client.acquire_for("billing", "5m").await;
+    browser.shows("token 2\nheld").await;
+    let rows = browser.rows("Timeline").await;
+    assert!(rows[1].contains("token 1\nexpired"), "{rows:?}");
+    assert!(
+        rows[1].contains("Forced after its expiry by anonymous: it hangs"),
+        "{rows:?}"
+    );
+    assert_eq!(history().await["history"][1]["ended_at"], expired_at);
 }

@@ -41,7 +41,7 @@ async fn first_page_has_the_refusal_of_a_table_for_the_keys_that_may_see_it() {
         "public.invoice\noptional",
         "public.ledger\nenforce",
         "public.payment\nreport",
-        "only the latest in the whole database is kept",
+        "Only the latest refusal of each protected table is kept.",
     ] {
         browser.shows(text).await;
     }
@@ -73,6 +73,73 @@ async fn first_page_has_the_refusal_of_a_table_for_the_keys_that_may_see_it() {
         .await;
     browser.visit(&accountant, "/#accounts").await;
     browser.shows("Refused by public.ledger").await;
+}
+
+#[tokio::test]
+async fn each_table_has_its_refusal_in_order_of_time_and_the_job_links_to_it() {
+    const MAY_MISS_ONE: &str = "It can be missing if another one followed within seconds";
+    let backend = GatewayBackend::postgres().await;
+    let mut session = Session::open(&backend.store).await;
+    let tables = "create table account (); create table stock ();
+        select fencegate.protect(t, mode => 'optional') from unnest('{account,stock}'::regclass[]) t";
+    session.must(tables).await;
+    let client = backend.client().await;
+    let stale = session.acquire("nightly").await;
+    session.expire("nightly").await;
+    session.acquire("nightly").await;
+    let refuse = async |session: &mut Session, table: &str| {
+        let token = stale.expose();
+        let write = format!("set local fencegate.token = '{token}'; insert into {table} default values");
+        assert_eq!(session.run(&write).await, Err("ZF001".into()));
+        // As `fencegate run` does when its job has ended.
+        let copy = format!(
+            "select fencegate.copy_table_refusal('nightly', {})",
+            stale.number()
+        );
+        session.must(&copy).await;
+    };
+
+    // The gateway refuses a write between those to the two tables. Their times have whole seconds.
+    refuse(&mut session, "account").await;
+    let released = client.acquire("billing").await;
+    client.release("billing", &released).await.expect(204);
+    client.put("billing", "k", &released, "late").await.expect(412);
+    session
+        .until("select date_trunc('second', now()) > (select max(at) from fencegate.rejection)")
+        .await;
+    refuse(&mut session, "stock").await;
+
+    let browser = Browser::open(&client).await;
+    let names = async |card| {
+        let rows = browser.rows(card).await;
+        Vec::from_iter(rows.iter().map(|row| row.lines().next().unwrap().to_owned()))
+    };
+    for path in ["/", "/?list=troubles"] {
+        browser.visit(&client, path).await;
+        browser.shows(MAY_MISS_ONE).await;
+        assert_eq!(
+            names("Refused writes").await,
+            ["public.stock", "billing", "public.account"]
+        );
+    }
+    browser.assert_nothing_is_cut_off().await;
+    browser.enter("search", "nightly").await;
+    eventually(CONDITION_TIMEOUT, async || {
+        names("Refused writes").await == ["public.stock", "public.account"]
+    })
+    .await;
+
+    browser.click("//div[contains(., 'lost lease')]/a").await;
+    browser.shows("Refused by public.stock").await;
+    let rows = names("Refused and reported writes").await;
+    assert!(rows[1].starts_with("Refused by public.account"), "{rows:?}");
+    browser.shows(MAY_MISS_ONE).await;
+    browser.click("//a[text()='public.account']").await;
+    browser.shows("Latest refusal at").await;
+    assert_eq!(names("Refused writes").await, ["public.account"]);
+    browser.enter("search", "no such name").await;
+    browser.shows("No name in this list").await;
+    browser.shows(MAY_MISS_ONE).await;
 }
 
 #[tokio::test]
@@ -151,6 +218,47 @@ async fn each_incident_has_its_own_holder_and_time() {
     let rows = browser.rows("Timeline").await;
     assert!(period.is_match(&rows[0]), "{rows:?}");
     browser.assert_nothing_is_cut_off().await;
+}
+
+#[tokio::test]
+async fn lost_lease_keeps_its_card_after_refusals_of_eight_other_fences() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let mut session = Session::open(&backend.store).await;
+    session.acquire("billing").await;
+    session.expire("billing").await;
+    session.acquire("billing").await;
+    for fence in (1..=8).map(|n| format!("order-{n}")) {
+        let token = client.acquire(&fence).await;
+        client.release(&fence, &token).await.expect(204);
+        client.put(&fence, "k", &token, "late").await.expect(412);
+    }
+    let browser = Browser::open(&client).await;
+    eventually(CONDITION_TIMEOUT, async || {
+        browser.rows("Refused writes").await.len() == 8
+    })
+    .await;
+    let lost = browser.rows("Failed and lost leases").await;
+    assert_eq!(lost.len(), 1, "{lost:?}");
+    assert!(lost[0].starts_with("billing\nlease expired"), "{lost:?}");
+}
+
+#[tokio::test]
+async fn run_that_waits_for_a_hung_job_counts_as_a_waiter() {
+    let backend = GatewayBackend::postgres().await;
+    let (client, other_gateway) = (backend.client().await, backend.client().await);
+    let run = json!({"once_for": "2026-01-01", "ttl": "5m", "wait": "5m"});
+    client.lease("nightly", run.clone()).await.expect(201);
+    let browser = Browser::open(&client).await;
+    let page = async {
+        browser.shows("1 client waiting").await;
+        browser.visit(&client, "/#nightly").await;
+        browser.shows("Waiting\n1 client\n").await;
+    };
+    tokio::select! {
+        () = page => {}
+        _ = other_gateway.lease("nightly", run).try_send() => panic!("the second run must wait"),
+    }
 }
 
 #[tokio::test]
