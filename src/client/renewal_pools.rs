@@ -18,13 +18,20 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep_until, timeout},
+};
 use tower::{BoxError, util::MapFutureLayer};
 
 use super::{ClientBuilder, builder::CONNECT_TIMEOUT, gateways::Gateways};
 
 /// After this time, the next handshake begins anyway. A load balancer may lead it to a gateway that responds.
 const MAX_TURN: Duration = Duration::from_secs(1);
+
+/// The pause after a handshake is this many times as long, so that a busy gateway has time for renewals.
+const PAUSE_FACTOR: u32 = 4;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// A pool for each of a client's gateways.
 pub(super) struct RenewalPools {
@@ -43,7 +50,8 @@ struct RenewalPool {
 struct Turns {
     /// The number of renewals that are under way at this gateway.
     renewals: AtomicUsize,
-    handshake: Mutex<()>,
+    /// The turn, and when the pause after the last handshake ends.
+    next_handshake: Mutex<Option<Instant>>,
 }
 
 /// Counts a renewal as under way, until it is dropped.
@@ -97,13 +105,20 @@ async fn connect_in_turn<C>(
     turns: Arc<Turns>,
     connect: impl Future<Output = Result<C, BoxError>>,
 ) -> Result<C, BoxError> {
-    let turn = turns.handshake.lock().await;
+    let mut turn = turns.next_handshake.lock().await;
+    if let Some(pause_end) = *turn {
+        sleep_until(pause_end).await;
+    }
     // hyper goes on connecting for a request that has got another connection.
     if turns.renewals.load(Ordering::Relaxed) == 0 {
         return Err("no renewal needs the connection any more".into());
     }
+    let began = Instant::now();
     let mut connect = pin!(timeout(CONNECT_TIMEOUT, connect));
     let connected = if let Ok(connected) = timeout(MAX_TURN, &mut connect).await {
+        if matches!(connected, Ok(Ok(_))) {
+            *turn = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE));
+        }
         connected
     } else {
         drop(turn);
