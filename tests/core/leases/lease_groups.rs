@@ -225,3 +225,38 @@ async fn nonce_of_the_caller_gives_each_fence_its_own_secret() {
         assert_ne!(tokens[0], tokens[1]);
     }
 }
+
+fn accounts(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|number| format!("account:{number}"))
+}
+
+#[tokio::test]
+async fn large_group_is_released_in_batches() {
+    let (backend, proxy, locks) = super::behind_a_proxy().await;
+    let group = locks
+        .acquire_many(accounts(200), options(Duration::ZERO))
+        .await
+        .unwrap();
+    let before = proxy.traffic().pieces();
+    group.release().await.unwrap();
+    let pieces = proxy.traffic().pieces() - before;
+    assert!(pieces < 200, "{pieces} requests and responses");
+    let held = "select count(*)::text from fencegate.fences where held";
+    assert_eq!(backend.session().await.text(held).await, "0");
+}
+
+#[tokio::test]
+async fn group_that_no_transaction_could_enter_is_refused() {
+    let server = crate::support::Postgres::builder().set("max_locks_per_transaction", 10);
+    let backend = Backend::on(server.set("max_connections", 20).migrated().start().await).await;
+    let group = backend
+        .locks
+        .acquire_many(accounts(4000), options(Duration::ZERO));
+    let error = group.await.map(drop).unwrap_err();
+    assert!(
+        !error.is_retryable() && error.to_string().contains("4000"),
+        "{error}"
+    );
+    let fences = "select count(*)::text from fencegate.fences";
+    assert_eq!(backend.session().await.text(fences).await, "0");
+}

@@ -11,6 +11,7 @@ pub mod lock_to_token;
 mod notifications;
 mod releases;
 mod repeated_requests;
+mod share;
 mod small_pools;
 mod sql_leases;
 mod waiters;

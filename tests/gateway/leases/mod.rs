@@ -9,6 +9,7 @@ mod max_wait;
 mod misplaced_tokens;
 mod proxy_nonce;
 mod release_bodies;
+mod share;
 mod slots;
 pub mod tokens;
 mod zookeeper_leases;

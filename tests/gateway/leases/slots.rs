@@ -1,10 +1,10 @@
 //! `limit`: at most so many holders, each with a slot that is an ordinary fence.
 
-use fencegate::{AcquireOptions, client::Client};
+use fencegate::{AcquireOptions, Nonce, client::Client, internal::gateway::Config};
 use serde_json::json;
 
 use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_gateway},
+    in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_gateway},
     support::gateway::ClientsFile,
 };
 
@@ -79,4 +79,23 @@ async fn typed_client_renews_and_releases_its_slot() {
     lease.renew().await.unwrap();
     lease.release().await.unwrap();
     drop(acquire().await.unwrap());
+}
+
+#[tokio::test]
+async fn slot_from_etcd_costs_the_same_beside_many_holders() {
+    let backend = GatewayBackend::etcd().await;
+    let (proxy, store) = backend.database_proxy().await;
+    let gateway = InProcessGateway::start(&store, backend.locks.as_deref(), Config::default()).await;
+    let (client, mut costs) = (gateway.client(), Vec::new());
+    for _ in 0..40 {
+        let before = proxy.traffic().pieces();
+        let options = json!({"limit": 40, "ttl": "10m", "nonce": Nonce::random().expose()});
+        client.lease("export", options).await.expect(201);
+        costs.push(proxy.traffic().pieces() - before);
+    }
+    let (few, many) = (
+        costs[..5].iter().min().unwrap(),
+        costs[35..].iter().min().unwrap(),
+    );
+    assert!(*many <= 2 * few, "{costs:?}");
 }

@@ -1,16 +1,27 @@
 //! A list of gateways: the client switches to the next one after a failure.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
 
 use fencegate::{
-    AcquireOptions,
+    AcquireOptions, Lease,
     client::{Client, WriteOptions},
 };
+use futures::future::join_all;
 
 use super::{LONG_TTL, fence, key, once, text};
 use crate::{
     in_process_gateway::sqlite_gateway,
-    support::{Proxy, eventually, eventually::CONDITION_TIMEOUT},
+    support::{
+        Process, Proxy, eventually,
+        eventually::{CONDITION_TIMEOUT, in_time},
+        gateway::{Authority, Program},
+    },
 };
 
 /// Returns two ways to one gateway, and a client that lists both.
@@ -59,4 +70,104 @@ async fn lease_is_renewed_elsewhere_while_its_gateway_is_silent() {
     };
     let acquired = lease.run(other.acquire_grant(lease.fence(), &rival)).await;
     assert!(acquired.unwrap().unwrap_err().is_held());
+}
+
+/// A worker with 70 leases, and two ways to a gateway with TLS.
+struct BusyWorker {
+    leases: Vec<Lease<Client>>,
+    first: Proxy,
+    second: Proxy,
+    /// How many handshakes have begun on the second way.
+    handshakes: Arc<AtomicU64>,
+    _gateway: (Process, Program),
+}
+
+impl BusyWorker {
+    async fn start() -> Self {
+        let authority = Authority::new();
+        let program = Program::new();
+        authority.write_server_certificate(program.folder.path());
+        let serve = [
+            "serve",
+            "--listen=127.0.0.1:0",
+            "--tls-certificate=tls.pem",
+            "--tls-key=tls.key",
+        ];
+        let (process, url) = program.serve_at(program.command(&serve)).await;
+        let gateway = url.trim_start_matches("https://");
+        let (first, second) = (Proxy::start(gateway).await, Proxy::start(gateway).await);
+        let handshakes = Arc::new(AtomicU64::new(0));
+        let count = handshakes.clone();
+        second.observe_requests(move |bytes| {
+            let is_client_hello = bytes.starts_with(&[0x16, 3, 1]);
+            count.fetch_add(is_client_hello.into(), Ordering::Relaxed);
+        });
+        let client = Client::builder(&format!("https://{},https://{}", first.addr(), second.addr()))
+            .root_certificates(authority.pem())
+            .build()
+            .unwrap();
+        let mut leases = Vec::new();
+        for number in 0..70 {
+            leases.push(
+                client
+                    .acquire(format!("tenant:{number}"), LONG_TTL)
+                    .await
+                    .unwrap(),
+            );
+        }
+        Self {
+            leases,
+            first,
+            second,
+            handshakes,
+            _gateway: (process, program),
+        }
+    }
+
+    /// Renews all leases at once. A renewal may first fail on a connection that was cut.
+    async fn renew_all(&self) {
+        let renew = async |lease: &Lease<Client>| {
+            if lease.renew().await.is_err() {
+                lease.renew().await.unwrap();
+            }
+        };
+        in_time(join_all(self.leases.iter().map(renew))).await;
+    }
+}
+
+#[tokio::test]
+async fn renewals_open_one_connection_at_a_time_when_their_gateway_dies() {
+    let mut worker = BusyWorker::start().await;
+    worker.first.refuse(true).await;
+    worker.first.cut();
+    worker.second.pause_replies();
+    let handshakes = || worker.handshakes.load(Ordering::Relaxed);
+    let began = Instant::now();
+    let slow_gateway = async {
+        eventually(CONDITION_TIMEOUT, async || handshakes() >= 3).await;
+        // Each of the two pools begins at most one handshake for each second without a response.
+        let most = 2 + 2 * began.elapsed().as_secs();
+        assert!(handshakes() <= most, "{} handshakes", handshakes());
+        worker.second.resume();
+    };
+    tokio::join!(worker.renew_all(), slow_gateway);
+}
+
+#[tokio::test]
+async fn renewals_get_as_many_connections_as_they_need() {
+    let mut worker = BusyWorker::start().await;
+    worker.first.refuse(true).await;
+    worker.first.cut();
+    // A handshake ends with the client's first encrypted data. So each connection opens, and gets no response.
+    worker
+        .second
+        .pause_at_request(|bytes| matches!(bytes, [0x14 | 0x17, 3, 3, ..]));
+    let slow_gateway = async {
+        eventually(CONDITION_TIMEOUT, async || {
+            worker.handshakes.load(Ordering::Relaxed) >= 16
+        })
+        .await;
+        worker.second.resume();
+    };
+    tokio::join!(worker.renew_all(), slow_gateway);
 }

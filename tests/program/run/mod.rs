@@ -4,6 +4,7 @@ mod fenced_or_refused;
 mod leaders;
 mod many_jobs;
 mod pid_1;
+mod preemption;
 mod scheduled_jobs;
 mod slots;
 mod token_variables;
