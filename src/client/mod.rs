@@ -66,6 +66,7 @@ mod request;
 mod row_list;
 mod rows;
 mod share;
+mod timed_body;
 mod transaction_request;
 
 pub use self::transaction_request::TransactionRequest;

@@ -8,7 +8,7 @@ use std::{
 use reqwest::{Method, RequestBuilder, StatusCode, header};
 use serde::de::DeserializeOwned;
 
-use super::{Client, ClientError, ProblemDetails, error::describe};
+use super::{Client, ClientError, ProblemDetails, error::describe, timed_body::note_send_time};
 use crate::{clock::Moment, http_api::SENT_PATH, retry::Backoff, store_types::Condition, token::Token};
 
 /// Timeout of a request, in addition to the time that an acquisition waits.
@@ -53,6 +53,8 @@ impl From<Condition> for WriteOptions {
 pub(super) struct GatewayResponse {
     pub(super) headers: header::HeaderMap,
     pub(super) body: Vec<u8>,
+    /// When the request left, if it may have waited for a connection before.
+    pub(super) sent: Option<Moment>,
 }
 
 /// Decides which connections a request may use.
@@ -179,10 +181,12 @@ impl Client {
             RequestKind::Other => None,
         };
         let http = renewal.as_ref().and_then(|renewal| renewal.http);
+        let sent = http.map(|_| note_send_time(&mut request));
         let executed = self.execute_on(http.unwrap_or(&self.http), request).await;
         let answer = executed.and_then(|(status, headers, body)| {
             if status.is_success() {
-                Ok(GatewayResponse { headers, body })
+                let sent = sent.and_then(|sent| sent.get().copied());
+                Ok(GatewayResponse { headers, body, sent })
             } else {
                 Err(self.refusal(&url, status, &headers, &body))
             }

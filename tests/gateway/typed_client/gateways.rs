@@ -140,17 +140,22 @@ async fn renewals_open_one_connection_at_a_time_when_their_gateway_dies() {
     let mut worker = BusyWorker::start().await;
     worker.first.refuse(true).await;
     worker.first.cut();
-    worker.second.pause_replies();
+    worker.second.delay(Duration::from_millis(700));
     let handshakes = || worker.handshakes.load(Ordering::Relaxed);
     let began = Instant::now();
     let slow_gateway = async {
         eventually(CONDITION_TIMEOUT, async || handshakes() >= 3).await;
-        // Each of the two pools begins at most one handshake for each second without a response.
+        // A handshake takes over a second, so each of the two pools begins at most one in each second.
         let most = 2 + 2 * began.elapsed().as_secs();
         assert!(handshakes() <= most, "{} handshakes", handshakes());
-        worker.second.resume();
+        let resumed = Instant::now();
+        worker.second.delay(Duration::ZERO);
+        resumed
     };
-    tokio::join!(worker.renew_all(), slow_gateway);
+    let ((), resumed) = tokio::join!(worker.renew_all(), slow_gateway);
+    // The wait for a connection does not shorten a lease. The way there and back does.
+    let longest = worker.leases.iter().map(Lease::remaining).max().unwrap();
+    assert!(longest + 2 * resumed.elapsed() >= LONG_TTL, "{longest:?}");
 }
 
 #[tokio::test]
