@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 118;
+    revision constant int := 119;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1447,7 +1447,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 118$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 119$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -2482,13 +2482,15 @@ begin
         return;
     end if;
     perform fencegate.require_lease_privilege();
-    select date_trunc('second', coalesce(e.taken_over_at, e.ended_at)) into lost_at
+    select coalesce(e.taken_over_at, e.ended_at) into lost_at
       from fencegate.ended_lease e
      where e.fence = copy_table_refusal.fence collate "C" and e.number = copy_table_refusal.number
        and (e.outcome in ('expired', 'forced') or e.taken_over_at is not null);
     if found then
         update fencegate.copied_refusal c set lost_fences = c.lost_fences || fence
-         where c.at >= lost_at and c.reason = 'stale' and fence <> all (c.lost_fences);
+         -- `at` has whole seconds, so the time of the copy rules out more.
+         where c.at >= date_trunc('second', lost_at) and c.copied_at >= lost_at
+           and c.reason = 'stale' and fence <> all (c.lost_fences);
     end if;
 end;
 $$;

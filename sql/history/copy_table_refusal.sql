@@ -32,13 +32,15 @@ begin
         return;
     end if;
     perform fencegate.require_lease_privilege();
-    select date_trunc('second', coalesce(e.taken_over_at, e.ended_at)) into lost_at
+    select coalesce(e.taken_over_at, e.ended_at) into lost_at
       from fencegate.ended_lease e
      where e.fence = copy_table_refusal.fence collate "C" and e.number = copy_table_refusal.number
        and (e.outcome in ('expired', 'forced') or e.taken_over_at is not null);
     if found then
         update fencegate.copied_refusal c set lost_fences = c.lost_fences || fence
-         where c.at >= lost_at and c.reason = 'stale' and fence <> all (c.lost_fences);
+         -- `at` has whole seconds, so the time of the copy rules out more.
+         where c.at >= date_trunc('second', lost_at) and c.copied_at >= lost_at
+           and c.reason = 'stale' and fence <> all (c.lost_fences);
     end if;
 end;
 $$;
