@@ -40,9 +40,6 @@ const MAX_PREPARED_FILTER_LENGTH: usize = 2048;
 /// The special inputs of dates and times whose meaning changes.
 const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
-/// Common types of keys whose text depends on no setting.
-const TYPES_WITHOUT_SETTINGS: [&str; 4] = ["smallint", "integer", "bigint", "uuid"];
-
 pub(in crate::store::postgres) struct ListRequest<'a> {
     pub table: &'a Table,
     pub reader: Reader<'a>,
@@ -311,9 +308,8 @@ impl<'a> List<'a> {
     /// Returns the text of a column of `t`, as a path has it.
     fn column_text(&self, sql: &StatementBuilder<'a>, name: &str) -> String {
         let column = sql.identifier(name);
-        let base = sql.base_type(name);
         let cast = format!("t.{column}::text");
-        if base.shape == Shape::Text || TYPES_WITHOUT_SETTINGS.contains(&base.name.as_str()) {
+        if sql.base_type(name).has_fixed_text() {
             return cast;
         }
         self.in_json_settings(&cast, &format!("fencegate.key_text(t.{column})"))

@@ -79,6 +79,12 @@ impl Type {
         let operator = own_name.map_or(operator, String::as_str);
         format!("operator({}.{operator})", self.operator_schema)
     }
+
+    /// Returns whether it is a common type of keys whose cast to text equals `fencegate.key_text` in every
+    /// session. The cast is much cheaper.
+    pub(super) fn has_fixed_text(&self) -> bool {
+        self.shape == Shape::Text || matches!(&*self.name, "smallint" | "integer" | "bigint" | "uuid")
+    }
 }
 
 impl Types {

@@ -3,7 +3,7 @@
 
 use crate::store::postgres::{
     request::statement::{RequestRejection, all_of, constant},
-    rows::types::{TypeOid, Types},
+    rows::types::{Type, TypeOid, Types},
 };
 
 #[derive(PartialEq)]
@@ -38,12 +38,12 @@ pub(super) struct Plainness {
 }
 
 impl TableFragments {
-    /// `table` and the columns of `key` must be quoted for SQL.
+    /// `key` has the name and the base type of each column. All names must be quoted for SQL.
     pub(super) fn new<'a>(
         table: &str,
         partition_root: Option<u32>,
         plainness: &Plainness,
-        key: impl Iterator<Item = &'a str>,
+        key: impl Iterator<Item = (&'a str, &'a Type)>,
     ) -> Self {
         let name = constant(table);
         let has_same_root = match partition_root {
@@ -55,7 +55,13 @@ impl TableFragments {
             .map(|version| format!("fencegate.planned_code_version({name}::regclass) = {version}"));
         let is_same = all_of([has_same_root].into_iter().chain(has_same_code));
         let key_texts: Vec<_> = key
-            .map(|column| format!("fencegate.key_text(t.{column})"))
+            .map(|(column, base)| {
+                if base.has_fixed_text() {
+                    format!("t.{column}::text")
+                } else {
+                    format!("fencegate.key_text(t.{column})")
+                }
+            })
             .collect();
         Self {
             require_cached_table: RequestRejection::AlteredTable.unless(&is_same, ""),

@@ -198,7 +198,8 @@ impl TableDefinition {
             column.sql =
                 ColumnFragments::new(&relation.identifier, &column.identifier, column.type_oid, &types);
         }
-        let key_identifiers = key.iter().map(|name| relation.columns[name].identifier.as_str());
+        let key_columns = key.iter().map(|name| &relation.columns[name]);
+        let key_columns = key_columns.map(|column| (&*column.identifier, types.base(column.type_oid)));
         let allows_batches = relation.allows_batches && relation.has_plain_writes && !relation.has_citus;
         // Citus would send the checks to its workers, whose catalogs differ.
         let plainness = Plainness {
@@ -211,7 +212,7 @@ impl TableDefinition {
                 &relation.identifier,
                 relation.partition_root,
                 &plainness,
-                key_identifiers,
+                key_columns,
             ),
             identifier: relation.identifier,
             schema: relation.schema,
