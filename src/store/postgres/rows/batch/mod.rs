@@ -1,8 +1,9 @@
 //! Writes of single rows that wait for a connection share one statement and one commit, if they differ only
 //! in their values. Postgres spends most of a write's time once for each statement and transaction.
 //!
-//! There is no timer and no worker: the write that gets the next connection takes the others along. A batch
-//! reports only successes. Its other writes then run alone, so each error has one source.
+//! There is no worker: the write that gets the next connection takes the others along. Only while a large
+//! batch runs do writes wait although a connection is free. A batch reports only successes. Its other writes
+//! then run alone, so each error has one source.
 //!
 //! A batch has the tokens of several tenants. So only a plain table has batches, and the statement fails if
 //! the table has changed since its definition was read.
@@ -67,7 +68,8 @@ impl RowBatches {
         let deadline = Instant::now() + transaction.limits.timeout;
         let mut permit = None;
         if let [Operation::Row(operation)] = &transaction.operations[..]
-            && !runner.has_free_connection()
+            && (!runner.has_free_connection()
+                || self.queue.lock().large_batch(&operation.table.name).is_some())
             && transaction.tokens.len() == 1
             && !transaction.returns_rows
             && !self.queue.lock().is_paused(&operation.table.name)
@@ -79,10 +81,17 @@ impl RowBatches {
         {
             let (table, sql) = (&*operation.table, &*write.sql);
             let (id, mut receiver) = self.queue.lock().push(sql, write.values, deadline);
+            let batch_ahead = self.queue.lock().batch_ahead(&table.name, sql);
+            let connection = async {
+                if let Some(batch) = batch_ahead {
+                    batch.wait().await;
+                }
+                runner.wait_for_connection(alone, deadline).await
+            };
             let outcome = tokio::select! {
                 biased;
                 outcome = &mut receiver => outcome,
-                connection = runner.wait_for_connection(alone, deadline) => {
+                connection = connection => {
                     match connection {
                         Ok(connection) => {
                             let rows = self.queue.lock().take_batch(&table.name, sql, id);
@@ -128,10 +137,12 @@ impl RowBatches {
         // After the earliest deadline, the other writes run alone, and have the rest of their own time.
         let deadline = batch.rows.iter().map(|row| row.deadline).min()?;
         let (writes, started) = (batch.rows.len(), Instant::now());
+        let running = self.queue.lock().begin_batch(&batch.table.name, writes);
         let span = tracing::debug_span!(target: SPAN_TARGET, parent: None, "batch", writes);
         let result = Box::pin(runner.attempt(&batch, permit, definitions, deadline))
             .instrument(span)
             .await;
+        drop(running);
         if let Some(observer) = self.observer.get() {
             observer.observe(&BatchStats {
                 writes,

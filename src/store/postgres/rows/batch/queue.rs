@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::store::{StoreError, postgres::rows::returned_row::ReturnedRow};
 
@@ -16,6 +20,30 @@ pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
 /// For how long a table gets no batch after one has failed. A failed batch is wasted work, so a stream of
 /// conflicts would otherwise cost more than without batches.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
+
+/// From this size on, a batch is a [`LargeBatch`]. A few clients never fill one.
+const LARGE_BATCH_WRITES: usize = 10;
+
+/// For how long a large batch holds other writes back. Its server may be far away, or silent.
+const MAX_HOLD: Duration = Duration::from_millis(10);
+
+/// A running batch behind which the next writes of its table gather.
+///
+/// A large batch empties the queue, so the other connections become free. If the next writes took those, each
+/// would run alone, and cost Postgres four times as much.
+#[derive(Clone)]
+pub(super) struct LargeBatch {
+    writes: usize,
+    holds_until: Instant,
+    has_ended: CancellationToken,
+}
+
+impl LargeBatch {
+    /// Waits until the batch holds no write back any more.
+    pub(super) async fn wait(self) {
+        let _ = timeout_at(self.holds_until, self.has_ended.cancelled()).await;
+    }
+}
 
 /// What a batch has done with one write.
 pub(super) enum BatchOutcome {
@@ -48,6 +76,8 @@ pub(super) struct RowQueue {
     next_id: u64,
     /// When a batch last failed, by table.
     failed_at: HashMap<String, Instant>,
+    /// The latest one, by table. It may have ended.
+    large_batches: HashMap<String, LargeBatch>,
 }
 
 impl RowQueue {
@@ -105,6 +135,35 @@ impl RowQueue {
         batch
     }
 
+    /// Notes that a batch runs, until the result is dropped.
+    pub(super) fn begin_batch(&mut self, table: &str, writes: usize) -> Option<DropGuard> {
+        if writes < LARGE_BATCH_WRITES {
+            return None;
+        }
+        let has_ended = CancellationToken::new();
+        let batch = LargeBatch {
+            writes,
+            holds_until: Instant::now() + MAX_HOLD,
+            has_ended: has_ended.clone(),
+        };
+        self.large_batches.insert(table.to_owned(), batch);
+        Some(has_ended.drop_guard())
+    }
+
+    /// Returns the batch that holds writes of this table back.
+    pub(super) fn large_batch(&self, table: &str) -> Option<&LargeBatch> {
+        let batch = self.large_batches.get(table)?;
+        (!batch.has_ended.is_cancelled() && Instant::now() < batch.holds_until).then_some(batch)
+    }
+
+    /// Returns the batch for which a queued write has to wait. There is none if enough writes have gathered
+    /// for another batch of that size, so that many clients still use several connections.
+    pub(super) fn batch_ahead(&self, table: &str, sql: &str) -> Option<LargeBatch> {
+        let queued = self.by_statement.get(sql).map_or(0, VecDeque::len);
+        let batch = self.large_batch(table)?;
+        (queued < batch.writes).then(|| batch.clone())
+    }
+
     pub(super) fn is_paused(&self, table: &str) -> bool {
         self.failed_at
             .get(table)
@@ -117,5 +176,53 @@ impl RowQueue {
 
     pub(super) fn len(&self) -> usize {
         self.by_statement.values().map(VecDeque::len).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn push(queue: &mut RowQueue, writes: usize) {
+        for _ in 0..writes {
+            queue.push("update", Vec::new(), Instant::now());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_gather_behind_a_large_batch_until_it_ends() {
+        let mut queue = RowQueue::default();
+        let running = queue.begin_batch("item", LARGE_BATCH_WRITES);
+        push(&mut queue, 1);
+        assert!(queue.batch_ahead("other", "update").is_none());
+        let mut wait = Box::pin(queue.batch_ahead("item", "update").unwrap().wait());
+        assert!((&mut wait).now_or_never().is_none());
+        drop(running);
+        assert!(wait.now_or_never().is_some());
+        assert!(queue.large_batch("item").is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_batch_holds_writes_back_only_briefly() {
+        let mut queue = RowQueue::default();
+        let _running = queue.begin_batch("item", LARGE_BATCH_WRITES);
+        let began = Instant::now();
+        queue.batch_ahead("item", "update").unwrap().wait().await;
+        assert_eq!(began.elapsed(), MAX_HOLD);
+        assert!(queue.large_batch("item").is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_write_waits_for_a_small_batch_or_beside_enough_others() {
+        let mut queue = RowQueue::default();
+        let _small = queue.begin_batch("item", LARGE_BATCH_WRITES - 1);
+        assert!(queue.large_batch("item").is_none());
+        let _large = queue.begin_batch("item", LARGE_BATCH_WRITES);
+        push(&mut queue, LARGE_BATCH_WRITES - 1);
+        assert!(queue.batch_ahead("item", "update").is_some());
+        push(&mut queue, 1);
+        assert!(queue.batch_ahead("item", "update").is_none());
     }
 }
