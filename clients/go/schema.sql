@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 119;
+    revision constant int := 120;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -281,6 +281,7 @@ as $$
         ('is_running', 'fence,token'),
         ('is_same_json', 'one,other'),
         ('is_scheduled_run', 't'),
+        ('is_slot', 'fence,prefix'),
         ('is_token', 'token'),
         ('is_token_list', 'tokens'),
         ('is_ttl', 'ttl'),
@@ -422,7 +423,6 @@ as $$
         ('shorten', 'content,max_length'),
         ('skip_reason', 'fence,scheduled_for,backfill'),
         ('slot_queue', 'slot'),
-        ('slots', 'prefix'),
         ('slow_protections', ''),
         ('statement_seed', ''),
         ('status_report', 'fence,max_fences'),
@@ -1447,7 +1447,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 119$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 120$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4207,7 +4207,7 @@ begin
                    -- Not `=`: after a null, Postgres would still compute the hashes.
                    t.slot_request is not distinct from request and fencegate.is_held(t)
                        and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own
-              from fencegate.slots(prefix) t offset 0) s
+              from fencegate.current_token t where fencegate.is_slot(t.name, prefix) offset 0) s
      where s.n <= slots;
     -- Released slots come first, since the holder of an expired one may only be slow. The others are in
     -- random order, so that a writer that cannot be disconnected does not block every call.
@@ -4385,6 +4385,16 @@ begin
     end loop;
 end;
 $$;
+$file$;
+
+-- sql/leases/is_slot.sql
+execute $file$
+-- Returns whether a fence is a slot of a semaphore, given the common part of the slots' names, such as
+-- `export.slot-`. Postgres inlines it, and reads one range of the index.
+create or replace function fencegate.is_slot(fence text, prefix text) returns boolean
+    language sql immutable parallel safe
+    return fence > (prefix || '0') collate "C" and fence < (prefix || ':') collate "C"
+       and substr(fence, length(prefix) + 1) ~ '^[1-9][0-9]{0,3}$';
 $file$;
 
 -- sql/leases/is_ttl.sql
@@ -4752,8 +4762,9 @@ declare
     slot text;
 begin
     perform fencegate.require_lease_privilege();
-    for slot in select t.name from fencegate.slots(repeat_slot_grant.name || '.slot-') t
-                 where fencegate.is_held(t) and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name))
+    for slot in select t.name from fencegate.current_token t
+                 where fencegate.is_slot(t.name, repeat_slot_grant.name || '.slot-')
+                   and fencegate.is_held(t) and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name))
     loop
         if fencegate.repeat_grant(slot, fencegate.fence_nonce(nonce, slot)) is not null then
             return slot;
@@ -4903,9 +4914,10 @@ begin
     end if;
     select (total + count(*) - min(m.place) filter (where m.name = slot)) / nullif(count(*), 0) into quota
       from (select t.name, row_number() over (order by t.granted_at, t.name) as place
-              from fencegate.slots(prefix) t
+              from fencegate.current_token t
              -- After a restart of Postgres, fencegate.is_held alone would revive the dead members of etcd.
-             where fencegate.is_held(t) and t.expires_at > fencegate.clock()) m;
+             where fencegate.is_slot(t.name, prefix)
+               and fencegate.is_held(t) and t.expires_at > fencegate.clock()) m;
     -- In random order, so that two members seldom ask for the same fence. Nor can a fence that only looks
     -- free, such as one that etcdctl has locked, hide the others.
     free := array(
@@ -4917,19 +4929,6 @@ begin
          where f.is_taken is not true
          limit greatest(quota - held, 0));
 end;
-$$;
-$file$;
-
--- sql/leases/slots.sql
-execute $file$
--- Returns the rows of a semaphore's slots, given the common part of their names, such as `export.slot-`. It
--- reads one range of the index.
-create or replace function fencegate.slots(prefix text) returns setof fencegate.current_token
-    language sql stable
-as $$
-    select * from fencegate.current_token t
-     where t.name > (prefix || '0') collate "C" and t.name < (prefix || ':') collate "C"
-       and substr(t.name, length(prefix) + 1) ~ '^[1-9][0-9]{0,3}$'
 $$;
 $file$;
 

@@ -45,7 +45,7 @@ begin
                    -- Not `=`: after a null, Postgres would still compute the hashes.
                    t.slot_request is not distinct from request and fencegate.is_held(t)
                        and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own
-              from fencegate.slots(prefix) t offset 0) s
+              from fencegate.current_token t where fencegate.is_slot(t.name, prefix) offset 0) s
      where s.n <= slots;
     -- Released slots come first, since the holder of an expired one may only be slow. The others are in
     -- random order, so that a writer that cannot be disconnected does not block every call.

@@ -10,8 +10,9 @@ declare
     slot text;
 begin
     perform fencegate.require_lease_privilege();
-    for slot in select t.name from fencegate.slots(repeat_slot_grant.name || '.slot-') t
-                 where fencegate.is_held(t) and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name))
+    for slot in select t.name from fencegate.current_token t
+                 where fencegate.is_slot(t.name, repeat_slot_grant.name || '.slot-')
+                   and fencegate.is_held(t) and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name))
     loop
         if fencegate.repeat_grant(slot, fencegate.fence_nonce(nonce, slot)) is not null then
             return slot;

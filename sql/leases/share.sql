@@ -29,9 +29,10 @@ begin
     end if;
     select (total + count(*) - min(m.place) filter (where m.name = slot)) / nullif(count(*), 0) into quota
       from (select t.name, row_number() over (order by t.granted_at, t.name) as place
-              from fencegate.slots(prefix) t
+              from fencegate.current_token t
              -- After a restart of Postgres, fencegate.is_held alone would revive the dead members of etcd.
-             where fencegate.is_held(t) and t.expires_at > fencegate.clock()) m;
+             where fencegate.is_slot(t.name, prefix)
+               and fencegate.is_held(t) and t.expires_at > fencegate.clock()) m;
     -- In random order, so that two members seldom ask for the same fence. Nor can a fence that only looks
     -- free, such as one that etcdctl has locked, hide the others.
     free := array(
