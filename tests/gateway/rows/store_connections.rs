@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use serde_json::json;
 
-use super::INVOICES;
+use super::{INVOICES, ServedTables};
 use crate::{
     in_process_gateway::GatewayBackend,
     support::{Session, eventually, eventually::CONDITION_TIMEOUT, gateway::Program},
@@ -56,6 +56,39 @@ async fn leases_and_records_go_on_while_rows_use_their_whole_share() {
         client.release("billing", &token).await.expect(204);
         process.terminate().await;
     }
+}
+
+/// Between two batches, all sessions are idle. A login after each would cost more than the batch.
+#[tokio::test]
+async fn second_burst_of_many_tenants_needs_no_new_session() {
+    let create = "create table a (tenant text primary key, n int); create table b (like a including all)";
+    let tables = ["a:fence-column=tenant", "b:fence-column=tenant"];
+    let mut served = ServedTables::start(&[create], &tables).await;
+    let mut migration = served.backend.session().await;
+    let mut writers = Vec::new();
+    for (tenant, table) in "aaaaaaaaabb".chars().enumerate() {
+        let token = served.client.acquire_for(&format!("t{tenant}"), "1h").await;
+        writers.push((format!("/v1/fences/t{tenant}/tables/{table}/t{tenant}"), token));
+    }
+    let mut bursts = Vec::new();
+    for _ in 0..2 {
+        migration.must("begin; lock a, b in share mode").await;
+        let mut writes = Vec::new();
+        for (path, token) in &writers {
+            let request = served.client.request("PUT", path).token(token).body("{}");
+            writes.push(tokio::spawn(request.into_future()));
+            let are_blocked = format!("select count(*) = {} {BLOCKED}", writes.len());
+            served.sql.until(&are_blocked).await;
+        }
+        let sessions = format!("select array_agg(pid order by pid)::text {BLOCKED}");
+        bursts.push(served.sql.text(&sessions).await);
+        migration.must("commit").await;
+        for response in join_all(writes).await {
+            response.unwrap().expect(201);
+        }
+        served.sql.must("delete from a; delete from b").await;
+    }
+    assert_eq!(bursts[0], bursts[1]);
 }
 
 #[tokio::test]
