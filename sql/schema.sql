@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 120;
+    revision constant int := 121;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1447,7 +1447,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 120$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 121$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -2621,7 +2621,10 @@ begin
                     else greatest(r.recent_gap, fencegate.gap_around(
                              j.fence, r.due_at - interval '168 h' + r.recent_gap / 2)) end as longest_gap
           from job j,
-               lateral (select g.*, count(*) over () as times, max(g.gap) over () as recent_gap,
+               -- A lease without a result may have been a worker's, whose fence was repaired with `run`.
+               lateral (select g.*, max(g.gap) over () as recent_gap,
+                               count(*) filter (where j.is_scheduled or g.outcome = 'released'
+                                                   or g.exit_code is not null) over () as times,
                                max(g.ended_at) filter (where g.outcome = 'released') over () as succeeded_at
                           from (select *, due_at - lead(due_at) over (order by due_at desc) as gap
                                   from fencegate.recent_runs(j.fence, j.is_scheduled)) g
@@ -3350,7 +3353,9 @@ begin
         end if;
         lease := 'held';
     else
-        lease := case when fencegate.release_as_owner(fence, token, end_writers, unused => false, job => true,
+        -- A failure alone makes no lease a job: a gateway ends any lease here whose work has failed.
+        lease := case when fencegate.release_as_owner(fence, token, end_writers, unused => false,
+                                                      job => failed is not true,
                                                       failed => reason <> 'returned', exit_code => exit_code)
                       then 'released' else 'over' end;
         -- No transaction of the run can commit any more. One may have committed since the first check.

@@ -36,7 +36,10 @@ begin
                     else greatest(r.recent_gap, fencegate.gap_around(
                              j.fence, r.due_at - interval '168 h' + r.recent_gap / 2)) end as longest_gap
           from job j,
-               lateral (select g.*, count(*) over () as times, max(g.gap) over () as recent_gap,
+               -- A lease without a result may have been a worker's, whose fence was repaired with `run`.
+               lateral (select g.*, max(g.gap) over () as recent_gap,
+                               count(*) filter (where j.is_scheduled or g.outcome = 'released'
+                                                   or g.exit_code is not null) over () as times,
                                max(g.ended_at) filter (where g.outcome = 'released') over () as succeeded_at
                           from (select *, due_at - lead(due_at) over (order by due_at desc) as gap
                                   from fencegate.recent_runs(j.fence, j.is_scheduled)) g

@@ -48,7 +48,9 @@ begin
         end if;
         lease := 'held';
     else
-        lease := case when fencegate.release_as_owner(fence, token, end_writers, unused => false, job => true,
+        -- A failure alone makes no lease a job: a gateway ends any lease here whose work has failed.
+        lease := case when fencegate.release_as_owner(fence, token, end_writers, unused => false,
+                                                      job => failed is not true,
                                                       failed => reason <> 'returned', exit_code => exit_code)
                       then 'released' else 'over' end;
         -- No transaction of the run can commit any more. One may have committed since the first check.

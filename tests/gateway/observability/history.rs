@@ -197,7 +197,7 @@ async fn history_tells_how_each_lease_ended(backend: GatewayBackend) {
     assert!(first["since_success_ms"].is_u64(), "{first}");
     let oldest = json!([
         {"label": "good", "outcome": "released", "job": true},
-        {"label": "raised", "outcome": "failed", "exit_code": null},
+        {"label": "raised", "outcome": "failed", "exit_code": null, "job": false},
         {"label": "crashed", "outcome": "failed", "exit_code": 3},
     ]);
     let second = page(&format!("limit=3&after={}", first["next"].as_str().unwrap())).await;

@@ -251,6 +251,9 @@ async fn job_is_overdue_after_its_longest_recent_gap() {
         select fence, 0, at, at, 'released', true from run where fence ~ 'cron';
         insert into fencegate.ended_lease (fence, number, granted_at, ended_at, outcome, job, scheduled_for)
         values ('daily', 0, now() - interval '99 h', now() - interval '99 h', 'failed', true, '2999-01-01');
+        insert into fencegate.ended_lease (fence, number, granted_at, ended_at, outcome, job)
+        select 'repaired', 0, at, at, case when n = 1 then 'released' else 'forced' end, n = 1
+          from generate_series(1, 4) n, lateral (select now() - (60 + n) * interval '1 min') t (at);
         select fencegate.acquire('cron-leader', '1 h');
         select fencegate.release('failing', fencegate.acquire_once_for('failing', now()), exit_code => 3);
         select fencegate.release('daily-stopped', fencegate.acquire('daily-stopped'), exit_code => 0)";
@@ -267,6 +270,7 @@ async fn job_is_overdue_after_its_longest_recent_gap() {
         ("cron-on-sunday", "succeeded"),
         ("cron.slot-9", "succeeded"),
         ("daily", "succeeded"),
+        ("repaired", "succeeded"),
         ("twice", "succeeded"),
         ("weekday-hours-on-sunday", "succeeded"),
         ("weekdays-on-sunday", "succeeded"),
@@ -275,7 +279,7 @@ async fn job_is_overdue_after_its_longest_recent_gap() {
     assert_json(&client.get("/v1/troubles").await.json()["jobs"], &json!(jobs));
     assert_eq!(
         client.get("/v1/troubles?limit=1").await.json()["jobs_by_state"],
-        json!({"overdue": 4, "failed": 1, "running": 1, "succeeded": 6})
+        json!({"overdue": 4, "failed": 1, "running": 1, "succeeded": 7})
     );
     let first = json!({"job_count": 2, "jobs": [{"fence": "daily-stopped", "longest_gap_ms": 86_400_000}]});
     assert_json(
