@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 121;
+    revision constant int := 122;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1447,7 +1447,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 121$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 122$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -2276,7 +2276,8 @@ begin
           from expected e where t.ctid = e.ctid
         returning e.n::int, e.seen, t.holder, t.service,
                   -- Most releases leave no history and have no waiter, and the two calls would cost a third.
-                  e.holder is null and fencegate.is_brief(e.seen) and not exists (
+                  e.holder is null and fencegate.is_brief(e.seen)
+                  and ((e.seen).expires_at <= clock_timestamp()) is not true and not exists (
                       select from fencegate.waiter w where w.fence in (t.name, fencegate.slot_queue(t.name))
                   ) as is_done
     loop

@@ -64,7 +64,8 @@ begin
           from expected e where t.ctid = e.ctid
         returning e.n::int, e.seen, t.holder, t.service,
                   -- Most releases leave no history and have no waiter, and the two calls would cost a third.
-                  e.holder is null and fencegate.is_brief(e.seen) and not exists (
+                  e.holder is null and fencegate.is_brief(e.seen)
+                  and ((e.seen).expires_at <= clock_timestamp()) is not true and not exists (
                       select from fencegate.waiter w where w.fence in (t.name, fencegate.slot_queue(t.name))
                   ) as is_done
     loop
