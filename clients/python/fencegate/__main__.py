@@ -10,7 +10,7 @@ from contextlib import closing
 from typing import Any
 
 from ._connection.connection import BlockingConnection, connect_to
-from ._lease.errors import sqlstate
+from ._errors import sqlstate
 from ._service.migration import OWNER_REMEDY, install_schema, renew_protections
 
 # The units that the CLI `fencegate` reads, by their seconds.

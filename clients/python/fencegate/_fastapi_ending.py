@@ -25,11 +25,11 @@ from fastapi import Request, Response
 from starlette.types import Message, Send
 
 from . import _fastapi_internals as internals
+from ._errors import Error, is_database_error, logger
+from ._errors import message as error_message
 from ._fastapi_internals import Exit, Exits
 from ._fastapi_state import keeping_readable
 from ._lease.context import leaving_out
-from ._lease.errors import Error, is_database_error, logger
-from ._lease.errors import message as error_message
 from ._lease.lease import Lease
 from ._service.uncommitted import has_open_write
 from ._threads import wait_in_thread

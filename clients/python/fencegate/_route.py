@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
 from ._client.blocks import Adopted
-from ._lease.errors import Error, LeaseLost, OutcomeUnknown
+from ._errors import Error, LeaseLost, OutcomeUnknown
 from ._lease.lease import Lease
 from ._lease.refusal_reasons import REASONS, STALE, refusal_reason
 from ._lease.token import Token, is_token

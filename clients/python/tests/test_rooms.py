@@ -8,14 +8,16 @@ from pathlib import Path
 import fencegate
 
 PACKAGE = Path(fencegate.__file__).parent
-# Two files are below all rooms. The other files beside the rooms are the integrations, above them.
-BASE = {"_threads", "_drivers"}
+# Three files are below all rooms. The other files beside the rooms are the integrations, above them.
+BASE = {"_threads", "_drivers", "_errors"}
 MAY_IMPORT = {
     "_threads": set(),
     "_drivers": set(),
-    "_lease": BASE,
-    "_connection": BASE | {"_lease.errors"},
-    "_service": BASE | {"_lease", "_connection"},
+    "_errors": set(),
+    "_rows": BASE,
+    "_lease": BASE | {"_rows"},
+    "_connection": BASE,
+    "_service": BASE | {"_rows", "_lease", "_connection"},
     "_guard": BASE | {"_lease"},
     "_client": BASE | {"_lease", "_connection", "_service", "_guard"},
 }
@@ -55,4 +57,4 @@ def test_each_room_imports_only_those_below_it():
 def test_no_files_import_each_other_in_a_circle():
     graph = {name: imports(name, with_types=False) for name in FILES}
     order = list(graphlib.TopologicalSorter(graph).static_order())
-    assert order.index("_lease.errors") < order.index("_guard.guard") < order.index("_client.client")
+    assert order.index("_errors") < order.index("_guard.guard") < order.index("_client.client")

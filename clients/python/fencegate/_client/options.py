@@ -5,7 +5,7 @@ import math
 import numbers
 from collections.abc import Mapping
 
-from .._lease.errors import warn_once
+from .._errors import warn_once
 from .._service.service import Options
 
 Seconds = float | datetime.timedelta

@@ -13,8 +13,8 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
+from .._errors import LeaseLost, LockHeld, is_outage, logger, message
 from .._lease.context import context_without_leases, unguarded
-from .._lease.errors import LeaseLost, LockHeld, is_outage, logger, message
 from .._lease.lease import Lease
 from .._lease.returned import check_result
 from .._service.acquisition import STOP_POLL_INTERVAL

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from .._drivers import Secret
-from .._lease.errors import NotSent
+from .._errors import NotSent
 
 
 class Credential:

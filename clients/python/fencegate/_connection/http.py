@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from .._drivers import Secret
-from .._lease.errors import Error, GatewayError, GatewayUnavailable, NoAnswer, NotSent
+from .._errors import Error, GatewayError, GatewayUnavailable, NoAnswer, NotSent
 from .._threads import clock, native_lock
 from .credential import Credential
 

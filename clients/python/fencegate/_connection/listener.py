@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
-from .._lease.errors import logger, message
+from .._errors import logger, message
 from .._threads import clock, in_thread
 from .connection import REQUEST_TIMEOUT, Connection
 

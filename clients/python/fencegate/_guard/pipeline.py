@@ -12,7 +12,7 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from .._drivers import plain_cursor, unwrap
-from .._lease.errors import INSUFFICIENT_PRIVILEGE, sqlstate
+from .._errors import INSUFFICIENT_PRIVILEGE, sqlstate
 from .._lease.refusal_reasons import refusal_reason
 from .guard import ENTER_ON_PRIMARY, MARK, Session, Tokens
 

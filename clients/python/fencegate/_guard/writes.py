@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from .._lease.errors import sqlstate
+from .._errors import sqlstate
 from .._lease.transactions import Transaction, forget_ended_transaction, note_commit, transactions
 from .statement import ENDINGS, Text, has_commit, savepoint_name, split
 

@@ -1,1 +1,1 @@
-"""A lease, its tokens and errors, and which code holds it. This room knows no other."""
+"""A lease, its tokens, and which code holds it."""

@@ -12,7 +12,7 @@ LeaseLost says that the transaction has changed nothing, and a commit without a 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from .errors import (
+from .._errors import (
     UNKNOWN_OUTCOME_REMEDY,
     Error,
     LeaseLost,

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from typing import Any, Protocol
 
 from .._drivers import array, plain_cursor, send_secrets_as_text, unwrap
-from .errors import GRANT_REMEDY, INSUFFICIENT_PRIVILEGE, message, sqlstate
+from .._errors import GRANT_REMEDY, INSUFFICIENT_PRIVILEGE, message, sqlstate
 
 
 class AsyncConnection(Protocol):

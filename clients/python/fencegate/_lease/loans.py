@@ -16,41 +16,40 @@ from __future__ import annotations
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from .lease import Lease
+from .context_lease import ContextLease
 
-_ended: weakref.WeakSet[Lease] = weakref.WeakSet()
-_lost: weakref.WeakSet[Lease] = weakref.WeakSet()
+_ended: weakref.WeakSet[ContextLease] = weakref.WeakSet()
+_lost: weakref.WeakSet[ContextLease] = weakref.WeakSet()
 
 
 class Loan(NamedTuple):
-    lease: Lease
+    lease: ContextLease
     is_task: bool
 
     def lasts(self) -> bool:
         return self.lease not in _ended or (self.is_task and self.lease in _lost)
 
 
-def end_loans(lease: Lease) -> None:
+def end_loans(lease: ContextLease) -> None:
     """Call it before the release, so that no borrower begins a transaction under a released token."""
     if lease._was_lost_in_use():
         refuse_tasks(lease)
     _ended.add(lease)
 
 
-def refuse_tasks(lease: Lease) -> None:
+def refuse_tasks(lease: ContextLease) -> None:
     """Notes that the lease was lost. Sometimes only the release finds that out."""
     _lost.add(lease)
 
 
-def has_ended_in_loss(lease: Lease) -> bool:
+def has_ended_in_loss(lease: ContextLease) -> bool:
     return lease in _lost
 
 
 @contextmanager
-def lending_again(lease: Lease) -> Iterator[None]:
+def lending_again(lease: ContextLease) -> Iterator[None]:
     """For a part of a request that runs after the block of its token, such as a streamed response."""
     _ended.discard(lease)
     try:

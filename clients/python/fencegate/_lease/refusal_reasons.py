@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from .errors import sqlstate
+from .._errors import sqlstate
 
 
 class RefusalReason(NamedTuple):

@@ -1,6 +1,6 @@
 """Which schema the client needs."""
 
-from .errors import OldSchema
+from .._errors import OldSchema
 
 # The oldest `fencegate.revision()` that has all that this client uses. The shipped script may be newer.
 MIN_SCHEMA_REVISION = 77

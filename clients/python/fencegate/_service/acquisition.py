@@ -10,10 +10,10 @@ from concurrent import futures
 from contextlib import ExitStack, suppress
 
 from .._drivers import Secret
-from .._lease.context import current, held, holder_of
-from .._lease.errors import Error, LockHeld, NoAnswer, Skipped, logger, lost_answer, message
+from .._errors import Error, LockHeld, NoAnswer, Skipped, logger, lost_answer, message
+from .._lease.context import current, holder_of
 from .._lease.grant import Grant
-from .._lease.lease import Lease
+from .._lease.lease import Lease, held
 from .._threads import clock, in_thread, join_at_exit
 from .database import Database
 from .local_queue import local_queue

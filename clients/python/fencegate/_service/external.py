@@ -11,7 +11,7 @@ from typing import Any
 
 from .._connection.connection import REQUEST_TIMEOUT, Parameters
 from .._drivers import Secret
-from .._lease.errors import LeaseLost, NoAnswer
+from .._errors import LeaseLost, NoAnswer
 from .._lease.token import Token
 from . import takeovers
 from .postgres import Postgres

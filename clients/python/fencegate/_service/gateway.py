@@ -14,11 +14,11 @@ from .._connection.connection import REQUEST_TIMEOUT
 from .._connection.credential import Credential
 from .._connection.http import Answer, Transport, parse_address, tls_context
 from .._drivers import Secret
-from .._lease.errors import BadTime, Error, GatewayError, LockHeld, NoAnswer, NotSent, Skipped, logger
+from .._errors import BadTime, Error, GatewayError, LockHeld, NoAnswer, NotSent, Skipped, logger
 from .._lease.grant import State, Term
 from .._lease.lease import Lease
-from .._lease.row_request import RowRequest, RowResponse, fence_path
 from .._lease.token import Token, is_token
+from .._rows.request import RowRequest, RowResponse, fence_path
 from .._threads import PerProcess, clock
 from .acquisition import Acquisition
 from .database import Database
@@ -142,9 +142,9 @@ class Gateway(LockService):
             raise answer.error()
         return Advice(answer.body["quota"], answer.body["free"])
 
-    def request_rows(self, lease: Lease, request: RowRequest) -> RowResponse:
+    def request_rows(self, lease: Lease, request: RowRequest, leases: Mapping[str, Lease]) -> RowResponse:
         try:
-            return RowExchange(self._requests.get(), lease, request).run()
+            return RowExchange(self._requests.get(), lease, request, leases).run()
         except NoAnswer:
             self.failed_at = clock()
             raise

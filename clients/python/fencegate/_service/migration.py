@@ -5,7 +5,7 @@ from pathlib import Path
 
 from .._connection.connection import Connection
 from .._connection.notices import Notice
-from .._lease.errors import INSUFFICIENT_PRIVILEGE, Error, logger, message, sqlstate
+from .._errors import INSUFFICIENT_PRIVILEGE, Error, logger, message, sqlstate
 from .database import Database
 
 OWNER_REMEDY = "Run this as the owner of the database. Other roles need only usage on the schema fencegate."

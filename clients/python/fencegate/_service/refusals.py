@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from .._connection.connection import Connection
 from .._connection.pool import open_connection
 from .._drivers import array
-from .._lease.errors import logger, message
+from .._errors import logger, message
 from .._threads import Worker, native_lock
 
 # More refusals in one interval are not reported.

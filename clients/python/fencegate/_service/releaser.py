@@ -21,8 +21,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .._connection.connection import REQUEST_TIMEOUT
+from .._errors import LockHeld, OpenTransaction, framework_remedy, is_outage, logger, message, sqlstate
 from .._lease.commits import explain_open_write
-from .._lease.errors import LockHeld, OpenTransaction, framework_remedy, is_outage, logger, message, sqlstate
 from .._lease.grant import State
 from .._lease.lease import Lease
 from .._lease.transactions import OpenTransactions

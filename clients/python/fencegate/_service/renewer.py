@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from .._connection.connection import keep_watchdog
-from .._lease.errors import logger, message
+from .._errors import logger, message
 from .._lease.grant import State, Term
 from .._threads import Worker, WorkerPool, clock, native_lock
 from . import takeovers

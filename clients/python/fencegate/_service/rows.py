@@ -13,8 +13,7 @@ from typing import Any
 
 from .._connection.http import Answer, Transport
 from .._drivers import Secret
-from .._lease import values
-from .._lease.errors import (
+from .._errors import (
     UNKNOWN_OUTCOME_REMEDY,
     AlreadyCompleted,
     Error,
@@ -26,7 +25,8 @@ from .._lease.errors import (
 )
 from .._lease.lease import Lease
 from .._lease.refusal_reasons import REASONS
-from .._lease.row_request import RowRequest, RowResponse
+from .._rows import values
+from .._rows.request import RowRequest, RowResponse
 from .._threads import clock
 
 # Above the gateway's default for a write, and its time to cancel one.
@@ -40,12 +40,15 @@ NEEDS_RENEWAL = [reason.problem for reason in REASONS if not reason.is_final]
 
 
 class RowExchange:
-    def __init__(self, transport: Transport, lease: Lease, request: RowRequest) -> None:
+    def __init__(
+        self, transport: Transport, lease: Lease, request: RowRequest, leases: Mapping[str, Lease]
+    ) -> None:
+        """leases: for a transaction, the lease of each fence whose token is in the body."""
         self._transport, self._lease, self._request = transport, lease, request
-        self._leases = (lease, *request.leases.values())
-        self._is_write = request.method != "GET"
+        self._by_fence = leases
+        self._leases = (lease, *leases.values())
         self._headers = dict(request.headers)
-        if self._is_write:
+        if request.is_write:
             self._headers["Idempotency-Key"] = secrets.token_hex(16)
         self._credential: Secret | None = None
         # For each attempt that may have committed: whether it may also commit later.
@@ -118,7 +121,7 @@ class RowExchange:
 
     def _refused_lease(self, problem: Mapping[str, Any]) -> Lease:
         """A refusal says nothing about the other leases of a transaction."""
-        return self._request.leases.get(problem.get("fence", ""), self._lease)
+        return self._by_fence.get(problem.get("fence", ""), self._lease)
 
     def _send(self) -> Answer:
         # An idempotency key belongs to one client. A new credential may name another, and write again.
@@ -141,7 +144,7 @@ class RowExchange:
             raise
 
     def _doubt(self, *, may_still_commit: bool = True) -> None:
-        if self._is_write:
+        if self._request.is_write:
             self._doubts.append(may_still_commit)
 
     def _outcome_unknown(self, cause: Error) -> OutcomeUnknown:

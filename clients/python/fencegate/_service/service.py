@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from .._connection.connection import REQUEST_TIMEOUT
 from .._lease.grant import Grant, State, Term
 from .._lease.lease import Lease, without_gateway
-from .._lease.row_request import RowRequest, RowResponse
+from .._rows.request import RowRequest, RowResponse
 from .._threads import PerProcess, clock
 from .database import Database
 from .holder import Holder
@@ -220,8 +220,8 @@ class LockService(ABC):
         for grant in grants:
             self.release(grant, failed=failed, at_exit=True)
 
-    def request_rows(self, lease: Lease, request: RowRequest) -> RowResponse:
-        return without_gateway(lease, request)
+    def request_rows(self, lease: Lease, request: RowRequest, leases: Mapping[str, Lease]) -> RowResponse:
+        return without_gateway(lease, request, leases)
 
     def close(self) -> None:
         if self.database:

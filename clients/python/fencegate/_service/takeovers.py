@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from .._drivers import array
-from .._lease.errors import logger
+from .._errors import logger
 from .._lease.grant import State
 from .database import Database
 

@@ -7,7 +7,7 @@ seen it write. Doubt is no failure, because a job that fails after its commit ru
 import time
 from collections.abc import Callable
 
-from .._lease.errors import logger, message
+from .._errors import logger, message
 from .._lease.lease import Lease
 from .._threads import clock
 from .database import Database, Usage

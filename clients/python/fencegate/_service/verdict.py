@@ -4,7 +4,7 @@ import time
 from typing import NamedTuple
 
 from .._drivers import Secret
-from .._lease.errors import Error, OpenTransaction, OutcomeUnknown, is_outage, message, sqlstate
+from .._errors import Error, OpenTransaction, OutcomeUnknown, is_outage, message, sqlstate
 from .._lease.grant import RunReport, State
 from .._threads import clock
 from .acquisition import OUTAGE_PAUSE

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Concatenate
 from urllib.parse import quote, unquote, urlencode
 
-from .errors import GatewayError
-from .row_request import RowRequest, RowResponse, Send, fence_path, without_blocking
+from .._errors import GatewayError
+from .request import RowRequest, RowResponse, Send, fence_path, without_blocking
 from .values import to_json
 
 Row = dict[str, Any]

@@ -1,21 +1,15 @@
 """What tables and transactions need from the service that talks to the gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from .._threads import PerProcess
-from .values import to_text
-
-if TYPE_CHECKING:
-    from .lease import Lease
-
+from .values import to_json, to_text
 
 # Further calls wait their turn. The threads of the event loop's executor may all wait for the caller's lock.
 MAX_ASYNC_REQUESTS = 16
@@ -30,10 +24,12 @@ class RowRequest:
     fence: str | None
     body: str | None = None
     headers: Mapping[str, str] = field(default_factory=dict)
-    # For a transaction: the lease of each fence whose token is in the body.
-    leases: Mapping[str, Lease] = field(default_factory=dict)
     # Set when the caller no longer waits for the result.
     abandoned: threading.Event = field(default_factory=threading.Event)
+
+    @property
+    def is_write(self) -> bool:
+        return self.method != "GET"
 
 
 class RowResponse(NamedTuple):
@@ -51,6 +47,10 @@ def fence_path(fence: str, *segments: object) -> str:
     if any(text in ("", ".", "..") for text in texts):
         raise ValueError('a path cannot have the key or name "", "." or "..": use a transaction')
     return "/v1/fences/" + "/".join(quote(text, safe="") for text in texts)
+
+
+def function_call(fence: str, function: str, arguments: Mapping[str, object] | None) -> RowRequest:
+    return RowRequest("POST", fence_path(fence, "functions", function), fence, to_json(arguments or {}))
 
 
 async def without_blocking[Result](send: Send, call: Callable[[Send], Result]) -> Result:

@@ -3,15 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol, Self
 
 from .._drivers import Secret
-from .row_request import RowRequest, Send, without_blocking
+from .request import RowRequest, RowResponse, Send, without_blocking
 from .table import Columns, Written, key_values, parse_key
 from .values import to_json, to_text
 
-if TYPE_CHECKING:
-    from .lease import Lease
+
+class TransactionLease(Protocol):
+    """What a transaction needs from a `Lease`."""
+
+    _has_completed_outer_job: bool
+
+    @property
+    def tokens(self) -> Mapping[str, str]: ...
+
+    def _choose_fence(self, fence: str | None) -> str: ...
+
+    def _may_be_job(self) -> bool: ...
+
+    def _note_complete(self) -> None: ...
+
+    def _send(self, request: RowRequest, leases: Mapping[str, Self] | None = None) -> RowResponse: ...
 
 
 class PendingCall:
@@ -39,14 +53,14 @@ class RowTransaction:
     enclosing block of the same client.
     """
 
-    def __init__(self, lease: Lease, enclosing: Sequence[Lease]) -> None:
+    def __init__(self, lease: TransactionLease, enclosing: Sequence[TransactionLease]) -> None:
         self._lease = lease
         # The innermost last.
         self._leases = (*enclosing, lease)
         self._available = {fence: each for each in self._leases for fence in each.tokens}
         # The gateway checks every token that it gets. The loss of an unused lock must not fail the writes.
-        self._used: dict[str, Lease] = {}
-        self._job: Lease | None = None
+        self._used: dict[str, TransactionLease] = {}
+        self._job: TransactionLease | None = None
         # By the index of their operation.
         self._calls: dict[int, PendingCall] = {}
         # As JSON, because the caller may change its values before the commit.
@@ -119,7 +133,7 @@ class RowTransaction:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._is_open = False
         if kind is None:
-            self._commit(self._lease._send)
+            self._commit(self._send)
 
     async def __aenter__(self) -> RowTransaction:
         return self.__enter__()
@@ -127,7 +141,7 @@ class RowTransaction:
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._is_open = False
         if kind is None:
-            await without_blocking(self._lease._send, self._commit)
+            await without_blocking(self._send, self._commit)
 
     def _add(self, op: str, fence: str | None, **members: object) -> None:
         if not self._is_open:
@@ -143,12 +157,15 @@ class RowTransaction:
         self._operations.append(to_json({"op": op, "fence": fence, **given}))
         self._used[fence] = self._available[fence]
 
+    def _send(self, request: RowRequest) -> RowResponse:
+        return self._lease._send(request, self._used)
+
     def _commit(self, send: Send) -> None:
         if not self._operations:
             return
         tokens = {fence: lease.tokens[fence] for fence, lease in self._used.items()}
         body = Secret(f'{{"tokens":{to_json(tokens)},"operations":[{",".join(self._operations)}]}}')
-        results = send(RowRequest("POST", "/v1/transactions", None, body, leases=self._used)).value["results"]
+        results = send(RowRequest("POST", "/v1/transactions", None, body)).value["results"]
         for lease in self._used.values():
             if self._job and self._leases.index(lease) > self._leases.index(self._job):
                 lease._has_completed_outer_job = True
