@@ -24,11 +24,9 @@ MAY_IMPORT = {
 FILES = {".".join(path.relative_to(PACKAGE).with_suffix("").parts): path for path in PACKAGE.rglob("*.py")}
 
 
-def imports(name, *, with_types):
-    """The files of the package that a file imports, also inside its functions."""
+def imports(name):
+    """The files of the package that a file imports, also inside its functions and only for their types."""
     tree = ast.parse(FILES[name].read_text(encoding="utf-8"))
-    if not with_types:
-        tree.body = [node for node in tree.body if not ast.unparse(node).startswith("if TYPE_CHECKING")]
     found = set()
     for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom):
@@ -48,13 +46,13 @@ def test_each_room_imports_only_those_below_it():
         f"{name} imports {other}"
         for name in FILES
         if (room := name.partition(".")[0]) in MAY_IMPORT
-        for other in imports(name, with_types=True)
+        for other in imports(name)
         if not {other, other.partition(".")[0]} & {room, *MAY_IMPORT[room]}
     ]
     assert wrong == []
 
 
 def test_no_files_import_each_other_in_a_circle():
-    graph = {name: imports(name, with_types=False) for name in FILES}
+    graph = {name: imports(name) for name in FILES}
     order = list(graphlib.TopologicalSorter(graph).static_order())
     assert order.index("_errors") < order.index("_guard.guard") < order.index("_client.client")

@@ -6,7 +6,7 @@ import numbers
 from collections.abc import Mapping
 
 from .._errors import warn_once
-from .._service.service import Options
+from .._service.waiter import Options
 
 Seconds = float | datetime.timedelta
 ScheduledTime = datetime.date | str | float

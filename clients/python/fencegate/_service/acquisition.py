@@ -1,31 +1,22 @@
-"""Waiting for a lock."""
+"""Acquires a lease, from a service or from an enclosing `fencegate run`."""
 
-import math
 import threading
-import time
-import uuid
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent import futures
 from contextlib import ExitStack, suppress
 
-from .._drivers import Secret
-from .._errors import Error, LockHeld, NoAnswer, Skipped, logger, lost_answer, message
+from .._errors import Error, LockHeld, NoAnswer, Skipped
 from .._lease.context import current, holder_of
 from .._lease.grant import Grant
 from .._lease.lease import Lease, held
 from .._threads import clock, in_thread, join_at_exit
-from .database import Database
 from .local_queue import local_queue
 from .outer import OuterGrant, outer_tokens
-from .refusals import default_label
-from .service import LockService, Options, OwnGrant
+from .own_grant import OwnGrant
+from .service import LockService
+from .waiter import Options, Waiter
 
-# After this time, a waiter whose own thread or parent has the lock says so.
-SELF_WAIT_WARNING = 5.0
-# Between two requests during an outage.
-OUTAGE_PAUSE = 0.25
-UNDO_PAUSE = 0.5
 STOP_POLL_INTERVAL = 0.1
 
 # The leases that this process has acquired: by which service, and which thread or task has called it.
@@ -38,24 +29,18 @@ class Stopped(Exception):
     """The caller's event `stop` has ended the wait."""
 
 
-class Acquisition:
+class Acquisition(Waiter):
     """A wait for a lock. Made by the thread or task that wants it, and run in any thread."""
 
     def __init__(
         self, service: LockService, fences: Sequence[str], options: Options, *, is_block: bool = True
     ) -> None:
-        self.fences, self.options, self._is_block = fences, options, is_block
-        self.label = default_label() if options.label is None else options.label
-        self.nonce = Secret(uuid.uuid4())
-        self._interrupt: Callable[[], None] | None = None
-        self._service, self._caller, self._context = service, current(), held()
-        self._began = clock()
-        self._give_up, self._warn_at = self._began + options.wait, self._began + SELF_WAIT_WARNING
-        self._failing_since: float | None = None
+        super().__init__(fences, options)
+        self._service = service
+        self._is_block = is_block
+        self._caller, self._context = current(), held()
         self._mutex = threading.Lock()
-        self._alarm = threading.Event()
         self._lease: Lease | None = None
-        self.is_cancelled = False
 
     def run(self) -> Lease:
         """Returns the lease, or raises LockHeld."""
@@ -109,90 +94,6 @@ class Acquisition:
             interrupt()
         if lease:
             join_at_exit(in_thread(lambda: lease._release(unused=True)))
-
-    def on_cancel(self, interrupt: Callable[[], None] | None) -> None:
-        """Sets the function that ends the present request."""
-        self._interrupt = interrupt
-
-    def remaining(self) -> float:
-        """For how many more seconds the caller waits."""
-        return 0 if self.is_cancelled else max(0, self._give_up - clock())
-
-    def pause(self, seconds: float) -> None:
-        self._warn_of_self_wait()
-        self._alarm.wait(min(seconds, self.remaining()))
-        self._alarm.clear()
-
-    def outlasts(self, error: Exception) -> bool:
-        """Pauses after a failed request, and returns whether to repeat it. The server may be restarting."""
-        is_first, timeout = self._failing_since is None, self.options.outage_timeout
-        self._failing_since = clock() if self._failing_since is None else self._failing_since
-        if self.is_cancelled or clock() >= self._failing_since + timeout:
-            return False
-        if is_first:
-            name = ", ".join(self.fences)
-            logger.warning("retrying the lock %r for up to %.3g seconds: %s", name, timeout, message(error))
-        time.sleep(OUTAGE_PAUSE)
-        return not self.is_cancelled
-
-    def wake(self) -> None:
-        self._alarm.set()
-
-    def lock_held(self) -> LockHeld:
-        if self.options.limit:
-            return LockHeld(f'other clients hold all {self.options.limit} slots of "{self.fences[0]}"')
-        detail = f'another client holds the lock "{", ".join(self.fences)}"'
-        return Skipped(detail, "running") if self.options.may_skip else LockHeld(detail)
-
-    def skip_reason(self, database: Database) -> Skipped:
-        return database.skip_reason(self.fences[0], self.options.once_for, backfill=self.options.backfill)
-
-    def needs_undo(self, error: BaseException) -> bool:
-        """Whether an outage has ended the wait, after a request that may have been granted.
-
-        A late undo would hold the lock of a job for a moment, and another client would skip that job.
-        """
-        is_outage = lost_answer(error) and not self.options.is_job
-        return is_outage and self._service.has_lost_answer_since(self._began)
-
-    def give_back(self, ask_again: Callable[[], OwnGrant | None]) -> None:
-        """Releases the lease that an abandoned request may have got. Others would wait for its whole ttl."""
-        expiry, pending = clock() + self.options.ttl, self._service.pending_undos
-
-        def undo() -> bool:
-            """Returns false in an outage."""
-            try:
-                if grant := ask_again():
-                    grant.service.release(grant, unused=True)
-            except Exception as error:
-                return not lost_answer(error)
-            return True
-
-        def run() -> None:
-            if not (undo() or self.options.is_job):
-                with suppress(RuntimeError):  # The exit waits for the first try, but not for an outage.
-                    in_thread(repeat)
-
-        def repeat() -> None:
-            if not pending.acquire(blocking=False):
-                return
-            while clock() < expiry and not undo():
-                time.sleep(UNDO_PAUSE)
-            pending.release()
-
-        with suppress(RuntimeError):
-            join_at_exit(in_thread(run))
-
-    def time_until_warning(self) -> float:
-        return max(0, self._warn_at - clock()) if self._own_lease() else math.inf
-
-    def _warn_of_self_wait(self) -> None:
-        """Such a wait may be right: another thread can release the lease. So it is no error."""
-        if clock() >= self._warn_at:
-            self._warn_at = math.inf
-            if lease := self._own_lease():
-                cause = "this thread, or the block that started it, holds it"
-                logger.warning("the wait for the lock %r may never end: %s", lease.name, cause)
 
     def _own_lease(self) -> Lease | None:
         latest = filter(None, map(_latest.get, self.fences))
@@ -298,7 +199,7 @@ class Acquisition:
 
     def _may_hold_unknowingly(self) -> bool:
         """A retry does not find its own lease after a failover."""
-        if not self._service.has_lost_answer_since(self._began):
+        if not self._service.has_lost_answer_since(self.began):
             return False
         with suppress(Exception):
             holder = self._service.holder(self.fences[0])

@@ -14,9 +14,9 @@ from .._drivers import Secret
 from .._errors import LeaseLost, NoAnswer
 from .._lease.token import Token
 from . import takeovers
+from .own_grant import OwnGrant
 from .postgres import Postgres
 from .refusals import default_label
-from .service import OwnGrant
 
 RENEWAL_TIMEOUT = 10.0
 

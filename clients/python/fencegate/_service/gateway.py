@@ -20,12 +20,13 @@ from .._lease.lease import Lease
 from .._lease.token import Token, is_token
 from .._rows.request import RowRequest, RowResponse, fence_path
 from .._threads import PerProcess, clock
-from .acquisition import Acquisition
 from .database import Database
 from .holder import Holder, holder_in_status
+from .own_grant import OwnGrant
 from .renewer import MAX_CONCURRENT_RENEWALS, renewal_timeout
 from .rows import LEASE_IS_OVER, NEEDS_RENEWAL, RowExchange
-from .service import LONGEST_SILENCE, Advice, LockService, OwnGrant
+from .service import LONGEST_SILENCE, Advice, LockService
+from .waiter import Waiter
 
 # Of one request. Many proxies give up after a minute.
 MAX_WAIT = 50.0
@@ -70,14 +71,14 @@ class Gateway(LockService):
     def has_lost_answer_since(self, time: float) -> bool:
         return self._requests.get().unanswered_at >= time
 
-    def acquire(self, acquisition: Acquisition) -> OwnGrant:
+    def acquire(self, waiter: Waiter) -> OwnGrant:
         """In sorted order, so that two clients cannot wait for each other. After a failure it holds none."""
         grants: dict[str, OwnGrant] = {}
-        renewer, fences = self.renewer.get(), sorted(acquisition.fences)
+        renewer, fences = self.renewer.get(), sorted(waiter.fences)
         try:
             while len(grants) < len(fences):
                 fence = fences[len(grants)]
-                grants[fence] = self._acquire_one(acquisition, fence)
+                grants[fence] = self._acquire_one(waiter, fence)
                 if len(fences) > 1:
                     renewer.add(grants[fence])
                 if any(
@@ -89,7 +90,7 @@ class Gateway(LockService):
             raise
         for grant in grants.values():
             renewer.remove(grant)
-        ordered = [grants[fence] for fence in acquisition.fences]
+        ordered = [grants[fence] for fence in waiter.fences]
         deadline, ttl = min(grant.deadline for grant in ordered), min(grant.ttl for grant in ordered)
         return OwnGrant(
             self,
@@ -156,44 +157,44 @@ class Gateway(LockService):
             with suppress(Error):
                 self.release(grant, unused=True)
 
-    def _acquire_one(self, acquisition: Acquisition, fence: str) -> OwnGrant:
+    def _acquire_one(self, waiter: Waiter, fence: str) -> OwnGrant:
         while True:
-            ask = functools.partial(self._ask, acquisition, fence, Secret(secrets.token_hex(16)))
+            ask = functools.partial(self._ask, waiter, fence, Secret(secrets.token_hex(16)))
             try:
-                grant = self._wait(acquisition, ask)
+                grant = self._wait(waiter, ask)
             except BaseException as error:
-                if acquisition.is_cancelled or not isinstance(error, Error) or acquisition.needs_undo(error):
-                    acquisition.give_back(functools.partial(_ask_again, ask))
+                if waiter.is_cancelled or not isinstance(error, Error) or self.needs_undo(waiter, error):
+                    self.undo(waiter, functools.partial(_ask_again, ask))
                 raise
             if grant:
                 return grant
-            if acquisition.remaining() == 0:
-                raise acquisition.lock_held()
+            if waiter.remaining() == 0:
+                raise waiter.lock_held()
 
     def _wait(
-        self, acquisition: Acquisition, ask: Callable[[float], tuple[Answer, OwnGrant | None]]
+        self, waiter: Waiter, ask: Callable[[float], tuple[Answer, OwnGrant | None]]
     ) -> OwnGrant | None:
         """Repeats a request with one nonce. Returns None if the lease was over when it arrived."""
         failing_since, failures, pause, longest_wait = clock(), 0, FIRST_PAUSE, MAX_WAIT
-        while not acquisition.is_cancelled:
-            wait, retry_after = min(acquisition.remaining(), longest_wait), None
+        while not waiter.is_cancelled:
+            wait, retry_after = min(waiter.remaining(), longest_wait), None
             # A request cannot be interrupted for a warning.
-            wait = min(wait, acquisition.time_until_warning())
+            wait = min(wait, waiter.time_until_warning())
             sent, grant = clock(), None
             try:
                 answer, grant = ask(wait)
                 if grant and self._is_fresh(grant):
                     return grant
-                if grant and acquisition.options.is_job:
+                if grant and waiter.options.is_job:
                     # That is no reason to skip the job. Only this nonce passes the reservation of `once`.
                     raise NoAnswer("the lease ended before the job could begin")
                 if grant:
                     return None
                 retry_after = answer.retry_after
                 if answer.problem not in _HELD:
-                    raise _failure(acquisition, answer)
-                refusal = _refusal(acquisition, answer)
-                if acquisition.remaining() == 0 or (isinstance(refusal, Skipped) and refusal.is_final):
+                    raise _failure(waiter, answer)
+                refusal = _refusal(waiter, answer)
+                if waiter.remaining() == 0 or (isinstance(refusal, Skipped) and refusal.is_final):
                     raise refusal
                 failures = 0
                 if 0 < wait <= clock() - sent:  # The gateway has done the waiting.
@@ -203,38 +204,34 @@ class Gateway(LockService):
                     longest_wait, failures = took * 3 / 4, 0
                     continue
                 failing_since, failures = failing_since if failures else clock(), failures + 1
-                is_late = acquisition.remaining() == 0 or clock() > failing_since + LONGEST_SILENCE
+                is_late = waiter.remaining() == 0 or clock() > failing_since + LONGEST_SILENCE
                 if failures >= self._tries and is_late:
-                    if acquisition.outlasts(error):
+                    if waiter.outlasts(error):
                         continue
                     raise
                 if failures == self._tries:
-                    logger.warning("still asking for the lock %r: %s", ", ".join(acquisition.fences), error)
-            acquisition.pause(pause if retry_after is None else retry_after)
+                    logger.warning("still asking for the lock %r: %s", ", ".join(waiter.fences), error)
+            waiter.pause(pause if retry_after is None else retry_after)
             pause = min(2 * pause, MAX_PAUSE)
-        raise acquisition.lock_held()
+        raise waiter.lock_held()
 
-    def _ask(
-        self, acquisition: Acquisition, fence: str, nonce: str, wait: float
-    ) -> tuple[Answer, OwnGrant | None]:
-        options = acquisition.options
+    def _ask(self, waiter: Waiter, fence: str, nonce: str, wait: float) -> tuple[Answer, OwnGrant | None]:
+        options = waiter.options
         durations = {"ttl": options.ttl, "wait": wait, "once": options.once}
         body: dict[str, object] = {
             name: round(value, 3) for name, value in durations.items() if value is not None
         }
-        body |= {"label": acquisition.label, "nonce": nonce} | (
-            {"limit": options.limit} if options.limit else {}
-        )
+        body |= {"label": waiter.label, "nonce": nonce} | ({"limit": options.limit} if options.limit else {})
         if options.once_for is not None:
             body["once_for"] = options.once_for
             body |= {"backfill": options.backfill, "exactly_once": options.exactly_once}
         sent, timeout = clock(), wait + min(wait + REQUEST_TIMEOUT, ANSWER_TIMEOUT)
         try:
             answer = self._requests.get().request(
-                "POST", _path(fence), timeout, body=body, on_send=acquisition.on_cancel
+                "POST", _path(fence), timeout, body=body, on_send=waiter.on_cancel
             )
         finally:
-            acquisition.on_cancel(None)
+            waiter.on_cancel(None)
         if answer.status != 201:
             return answer, None
         token = Token(answer.body.get("token", ""))
@@ -349,15 +346,15 @@ def _ask_again(ask: Callable[[float], tuple[Answer, OwnGrant | None]]) -> OwnGra
     return grant
 
 
-def _refusal(acquisition: Acquisition, answer: Answer) -> LockHeld:
+def _refusal(waiter: Waiter, answer: Answer) -> LockHeld:
     detail = answer.body.get("detail")
-    if not acquisition.options.may_skip:
-        return LockHeld(f"{acquisition.lock_held()}: {detail}")
+    if not waiter.options.may_skip:
+        return LockHeld(f"{waiter.lock_held()}: {detail}")
     return Skipped(str(detail), answer.body.get("skip_reason"), is_blocked=bool(answer.body.get("blocked")))
 
 
-def _failure(acquisition: Acquisition, answer: Answer) -> Error:
-    if answer.problem == "body-malformed" and acquisition.options.once_for is not None:
+def _failure(waiter: Waiter, answer: Answer) -> Error:
+    if answer.problem == "body-malformed" and waiter.options.once_for is not None:
         return BadTime(answer.error())
     return answer.error()
 

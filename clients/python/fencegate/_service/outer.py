@@ -5,7 +5,8 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 
 from .._lease.token import Token, is_token
-from .service import AdoptedGrant, LockService, OwnGrant
+from .own_grant import OwnGrant
+from .service import AdoptedGrant, LockService
 
 # fence/token/fence/token, the innermost last. Names and tokens contain no slash.
 LEASES_VARIABLE = "FENCEGATE_LEASES"

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import atexit
 import itertools
+import math
 import sys
 import threading
 import time
 import weakref
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from .._connection.connection import REQUEST_TIMEOUT
 from .._errors import LockHeld, OpenTransaction, framework_remedy, is_outage, logger, message, sqlstate
@@ -26,12 +27,11 @@ from .._lease.commits import explain_open_write
 from .._lease.grant import State
 from .._lease.lease import Lease
 from .._lease.transactions import OpenTransactions
-from .._threads import clock, in_thread, join_releasing_threads
+from .._threads import PerProcess, clock, in_thread, join_releasing_threads
 from .database import Usage
+from .own_grant import OwnGrant
+from .renewer import Renewer
 from .uncommitted import persists
-
-if TYPE_CHECKING:
-    from .service import LockService, OwnGrant
 
 # The pause between two tries is a quarter of the time since the first one, within these bounds.
 MIN_PAUSE, MAX_PAUSE = 0.01, 0.5
@@ -41,8 +41,35 @@ EXIT_TIMEOUT = 5.0
 
 OBJECT_IN_USE = "55006"
 
-_services: weakref.WeakSet[LockService] = weakref.WeakSet()
+_services: weakref.WeakSet[ReleaseService] = weakref.WeakSet()
 exiting = threading.Event()
+
+
+class ReleaseService(ABC):
+    """The part of a `LockService` that sends the releaser's requests."""
+
+    renewer: PerProcess[Renewer]
+    releaser: PerProcess[Releaser]
+    # When a release or a request for rows has last failed because of its connection.
+    failed_at = -math.inf
+    # Whether a release ends the open transactions under the lease, in place of failing.
+    disconnects_writers = False
+    # How many fences one request releases.
+    release_batch_size = 1
+
+    @abstractmethod
+    def release(
+        self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
+    ) -> bool:
+        """Returns false if another client has had a fence since.
+
+        While a guarded transaction is open, Postgres raises 55006. A gateway, or the exit, disconnects it.
+        """
+
+    def release_at_exit(self, grants: Sequence[OwnGrant], *, failed: bool) -> None:
+        """Releases up to `release_batch_size` leases, and disconnects their transactions."""
+        for grant in grants:
+            self.release(grant, failed=failed, at_exit=True)
 
 
 @dataclass
@@ -59,7 +86,8 @@ class _Postponed:
 class Releaser:
     """The releases of one service in one process. One thread repeats those that are postponed."""
 
-    def __init__(self) -> None:
+    def __init__(self, service: ReleaseService) -> None:
+        self._service = service
         self._postponed: dict[OwnGrant, _Postponed] = {}
         self._finished: weakref.WeakSet[OwnGrant] = weakref.WeakSet()
         self._running = threading.Lock()
@@ -74,12 +102,12 @@ class Releaser:
                 usage = _usage(grant) if may_be_in_use else Usage.NONE
                 if usage is Usage.READ:
                     return self._release_after_reader(grant, failed)
-                if usage is Usage.WRITTEN and (grant.is_job or _would_lose_write(grant, failed)):
+                if usage is Usage.WRITTEN and (grant.is_job or self._would_lose_write(grant, failed)):
                     raise open_transaction(grant)
                 return self._release_now(grant, failed, unused)
             except Exception as error:
                 if is_outage(error):
-                    grant.service.failed_at = clock()
+                    self._service.failed_at = clock()
                     self.postpone(grant, failed=failed, unused=unused)
                 raise
 
@@ -117,21 +145,21 @@ class Releaser:
                 )
             time.sleep(0.05)
 
-    def release_all(self, service: LockService, end: float) -> None:
+    def release_all(self, end: float) -> None:
         """Releases the postponed and the held leases, and disconnects their transactions."""
-        renewer, has_crashed = service.renewer.get(), hasattr(sys, "last_value")
+        renewer, has_crashed = self._service.renewer.get(), hasattr(sys, "last_value")
         held = (grant for grant in renewer.grants() if grant.state is State.HELD)
         failures = {grant: has_crashed or grant.is_job for grant in held}
         failures |= {grant: postponed.failed for grant, postponed in self._postponed.copy().items()}
         remaining, cause = len(failures), f"the exit waits for only {EXIT_TIMEOUT:g} seconds"
         try:
-            for batch in _batches(failures, service.release_batch_size):
+            for batch in _batches(failures, self._service.release_batch_size):
                 if clock() >= end:
                     break
                 for grant in batch:
                     renewer.remove(grant)
                     self._finish(grant)
-                service.release_at_exit(batch, failed=failures[batch[0]])
+                self._service.release_at_exit(batch, failed=failures[batch[0]])
                 remaining -= len(batch)
         except Exception as error:
             cause = message(error)
@@ -142,6 +170,12 @@ class Releaser:
                 len(failures),
                 cause,
             )
+
+    def _would_lose_write(self, grant: OwnGrant, failed: bool) -> bool:
+        """Postgres rejects a release during an open write, but a gateway would roll that write back."""
+        if failed or not self._service.disconnects_writers:
+            return False
+        return persists(lambda: _usage(grant) is Usage.WRITTEN)
 
     def _release_now(self, grant: OwnGrant, failed: bool, unused: bool) -> bool:
         try:
@@ -154,13 +188,13 @@ class Releaser:
             raise open_transaction(grant) from error
 
     def _release_after_reader(self, grant: OwnGrant, failed: bool) -> bool:
-        if grant.service.renewer.get().confirm(grant, REQUEST_TIMEOUT):
+        if self._service.renewer.get().confirm(grant, REQUEST_TIMEOUT):
             grant.state = State.RELEASED
         self.postpone(grant, failed=failed)
         return grant.state is State.RELEASED
 
     def _send(self, grant: OwnGrant, failed: bool, unused: bool) -> bool:
-        was_held = grant.service.release(grant, failed=failed, unused=unused)
+        was_held = self._service.release(grant, failed=failed, unused=unused)
         if was_held:
             grant.state = State.RELEASED
         self._finish(grant)
@@ -235,18 +269,11 @@ def open_transaction(grant: OwnGrant) -> OpenTransaction:
     )
 
 
-def _would_lose_write(grant: OwnGrant, failed: bool) -> bool:
-    """Postgres rejects a release during an open write, but a gateway would roll that write back."""
-    if failed or not grant.service.disconnects_writers:
-        return False
-    return persists(lambda: _usage(grant) is Usage.WRITTEN)
-
-
 def _usage(grant: OwnGrant) -> Usage:
     return grant.store.usage(grant.tokens) if grant.store else Usage.NONE
 
 
-def register_for_exit(service: LockService) -> None:
+def register_for_exit(service: ReleaseService) -> None:
     _services.add(service)
 
 
@@ -265,4 +292,4 @@ def _release_all() -> None:
 def _release_remaining(end: float) -> None:
     for service in list(_services):
         # A forked process has a renewer and a releaser of its own, without the leases of its parent.
-        service.releaser.get().release_all(service, end)
+        service.releaser.get().release_all(end)

@@ -5,18 +5,17 @@ from __future__ import annotations
 import functools
 import math
 import weakref
-from collections.abc import Callable, Collection, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from .._connection.connection import keep_watchdog
 from .._errors import logger, message
 from .._lease.grant import State, Term
 from .._threads import Worker, WorkerPool, clock, native_lock
 from . import takeovers
-
-if TYPE_CHECKING:
-    from .service import LockService, OwnGrant
+from .database import Database
+from .own_grant import OwnGrant
 
 # Each has a thread and a connection. At the default ttl, they keep 400 leases whose renewals take 2.5 s.
 MAX_CONCURRENT_RENEWALS = 64
@@ -24,10 +23,35 @@ MAX_CONCURRENT_RENEWALS = 64
 MAX_PAUSE = 0.25
 
 
+class RenewalService(ABC):
+    """The part of a `LockService` that sends the renewer's requests."""
+
+    database: Database | None
+
+    @abstractmethod
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:
+        """Returns None if the lease is over. The renewer's thread has a connection of its own."""
+
+    def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Mapping[OwnGrant, Term]:
+        """Returns the grants that one request could renew. The renewer calls `renew` for the others."""
+        return {}
+
+    def concurrent_renewals(self, grant: OwnGrant) -> Sequence[Callable[[], Term | None]]:
+        """The requests of one renewal, if they may run beside all others. They take the place of `renew`."""
+        return []
+
+    def prepare_renewal_thread(self, timeout: float) -> bool:
+        """Returns false if this thread should leave `concurrent_renewals` to the others for now."""
+        return True
+
+    def end_renewal_thread(self) -> None:
+        """Closes the connections that this thread has kept for `concurrent_renewals`."""
+
+
 class Renewer:
     """Renews a lease when it is due, and after a failure every twentieth of its ttl."""
 
-    def __init__(self, service: LockService) -> None:
+    def __init__(self, service: RenewalService) -> None:
         self._service = service
         self._due: dict[OwnGrant, float] = {}
         self._worker = Worker(self._step, lambda: self._due)

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from .._drivers import array
 from .._errors import logger
 from .._lease.grant import State
 from .database import Database
-
-if TYPE_CHECKING:
-    from .service import OwnGrant
+from .own_grant import OwnGrant
 
 POLL_INTERVAL = 1.0
 

@@ -7,10 +7,11 @@ from .._drivers import Secret
 from .._errors import Error, OpenTransaction, OutcomeUnknown, is_outage, message, sqlstate
 from .._lease.grant import RunReport, State
 from .._threads import clock
-from .acquisition import OUTAGE_PAUSE
 from .database import Database
+from .own_grant import OwnGrant
 from .releaser import OBJECT_IN_USE, open_transaction
-from .service import Options, OwnGrant
+from .service import LockService
+from .waiter import OUTAGE_PAUSE, Options
 
 _END_RUN = """
     select verdict = 'succeeded', reason, detail, lease = 'held'
@@ -33,16 +34,16 @@ class Verdict(NamedTuple):
     detail: str
 
 
-def end_run(grant: OwnGrant, report: RunReport, options: Options) -> Verdict:
+def end_run(service: LockService, grant: OwnGrant, report: RunReport, options: Options) -> Verdict:
     """Releases the lease, and returns the verdict. Raises OutcomeUnknown if an outage lasts."""
-    grant.service.renewer.get().remove(grant)
+    service.renewer.get().remove(grant)
     end = clock() + options.outage_timeout
     while True:
         try:
             # A gateway would disconnect an open transaction, also one that has only read.
-            if grant.store and (report.transactions.is_any_open() or not grant.service.disconnects_writers):
-                return _call_end_run(grant.store, grant, report)
-            return _release_at_gateway(grant, report)
+            if grant.store and (report.transactions.is_any_open() or not service.disconnects_writers):
+                return _call_end_run(service, grant.store, grant, report)
+            return _release_at_gateway(service, grant, report)
         except Exception as error:
             if isinstance(error, OpenTransaction) or sqlstate(error) == OBJECT_IN_USE:
                 grant.release_later(failed=True)  # The error probably ends the transaction, too.
@@ -56,7 +57,7 @@ def end_run(grant: OwnGrant, report: RunReport, options: Options) -> Verdict:
         time.sleep(OUTAGE_PAUSE)
 
 
-def _call_end_run(database: Database, grant: OwnGrant, report: RunReport) -> Verdict:
+def _call_end_run(service: LockService, database: Database, grant: OwnGrant, report: RunReport) -> Verdict:
     database.check_schema()  # If a gateway has granted the lease, this may be the first request.
     parameters = {
         "fence": grant.fences[0],
@@ -68,12 +69,12 @@ def _call_end_run(database: Database, grant: OwnGrant, report: RunReport) -> Ver
     if reason != "lease-lost":
         grant.state = State.RELEASED
     # A gateway has yet to release its external lock.
-    if is_held or grant.service.disconnects_writers:
+    if is_held or service.disconnects_writers:
         grant.release_later(failed=not has_succeeded)
     return Verdict(has_succeeded, reason, detail)
 
 
-def _release_at_gateway(grant: OwnGrant, report: RunReport) -> Verdict:
+def _release_at_gateway(service: LockService, grant: OwnGrant, report: RunReport) -> Verdict:
     """The gateway's response has the verdict."""
     # A release cannot report the call of complete. If that has committed, it outweighs this failure.
     failed = report.failed or report.called_complete
@@ -81,7 +82,7 @@ def _release_at_gateway(grant: OwnGrant, report: RunReport) -> Verdict:
     # The release of an expired lease raises no error if the gateway is unreachable.
     if grant.run_succeeded is None:
         if grant.store:
-            return _call_end_run(grant.store, grant, report)
+            return _call_end_run(service, grant.store, grant, report)
         if report.called_complete or not report.failed:
             raise Error("the gateway gave no verdict")
     has_succeeded, reason = bool(grant.run_succeeded), grant.run_reason
