@@ -1,8 +1,9 @@
 /** Finds the connections of a pool, and guards each. */
 import type { EventEmitter } from 'node:events'
 import type { PgPool } from '../drivers.ts'
-import { bindLeases, currentLeases } from '../lease/context.ts'
+import { bindLeases } from '../lease/context.ts'
 import { surviveErrors } from '../lease/errors.ts'
+import { currentLeases } from '../lease/lease.ts'
 import { noteLogin } from '../lease/logins.ts'
 import { captureCallSite, withCallSite } from './call-site.ts'
 import {

@@ -9,8 +9,7 @@
  * which runs every operation. The helper of a tracer goes on working behind it.
  */
 import { setImmediate } from 'node:timers/promises'
-import { currentLeases } from '../lease/context.ts'
-import type { Lease } from '../lease/lease.ts'
+import { currentLeases, type Lease } from '../lease/lease.ts'
 
 type Span = string | { name: string }
 

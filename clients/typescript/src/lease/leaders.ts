@@ -3,13 +3,13 @@
  * that scheduler do not inherit its lease.
  */
 import { subscribe } from 'node:diagnostics_channel'
+import type { ContextLease } from './context-lease.ts'
 import { warn } from './errors.ts'
-import type { Lease } from './lease.ts'
 
 interface Leaders {
   /** The latest lease of each call. It stays after its term, so that leftover jobs are refused. */
-  readonly terms: Map<object, { lease: Lease; wholeProcess: boolean }>
-  leasesOfProcess: readonly Lease[]
+  readonly terms: Map<object, { lease: ContextLease; wholeProcess: boolean }>
+  leasesOfProcess: readonly ContextLease[]
   /** Undefined before the first client. */
   mayWarn?: boolean
 }
@@ -21,11 +21,11 @@ const leaders = ((globalThis as Record<symbol, Leaders | undefined>)[Symbol.for(
 } as Leaders)
 
 /** Returns the leases of code that has none of its own. */
-export function leasesOfProcess(): readonly Lease[] {
+export function leasesOfProcess(): readonly ContextLease[] {
   return leaders.leasesOfProcess
 }
 
-export function beginTerm(call: object, lease: Lease, wholeProcess: boolean): void {
+export function beginTerm(call: object, lease: ContextLease, wholeProcess: boolean): void {
   leaders.terms.set(call, { lease, wholeProcess })
   collectLeases()
 }

@@ -9,9 +9,9 @@
  */
 import { Readable } from 'node:stream'
 import { types } from 'node:util'
+import type { ContextLease } from './context-lease.ts'
 import { isThenable, withAddedLeases } from './context.ts'
 import { warnOnce } from './errors.ts'
-import type { Lease } from './lease.ts'
 
 /** Plain JavaScript can pass anything, for example `work()` instead of `work`. */
 export function requireFunction(work: unknown): void {
@@ -70,10 +70,11 @@ function isPlainPromise(value: unknown): value is Promise<unknown> {
 }
 
 /** Returns the result of `work`. If that is a generator, its steps run under `leases` from now on. */
-export function bindGenerator<T>(result: T, work: unknown, leases: readonly Lease[]): T {
+export function bindGenerator<T>(result: T, work: unknown, leases: readonly ContextLease[]): T {
   if (!types.isGeneratorObject(result)) return result
   // A function that has done its work may return a generator that is meant to follow the lock.
-  const applies = (lease: Lease) => isGeneratorFunction(work) || lease.state !== 'released' || !lease.isOver
+  const applies = (lease: ContextLease) =>
+    isGeneratorFunction(work) || lease.state !== 'released' || !lease.isOver
   for (const method of ['next', 'return', 'throw'] as const) {
     const resume = result[method].bind(result) as (value: unknown) => unknown
     const step = (value: unknown) => {

@@ -12,8 +12,8 @@ import { GatewayError, type Gateways, type Request } from '../connection/http.ts
 import { now } from '../lease/clock.ts'
 import { AlreadyCompleted, LeaseLost, OutcomeUnknown, SETTLE_WRITE } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
-import type { RowRequest, RowResponse } from '../lease/row-request.ts'
-import { parseJson } from '../lease/values.ts'
+import type { RowRequest, RowResponse } from '../rows/request.ts'
+import { parseJson } from '../rows/values.ts'
 import { LEASE_IS_OVER, LEASE_NEEDS_RENEWAL } from './gateway.ts'
 
 /** Above the gateway's default for a write, and its time to cancel one. */
@@ -27,7 +27,7 @@ export class RowExchange {
   readonly #gateways: Gateways
   readonly #lease: Lease
   /** The leases of a transaction, by fence. */
-  readonly #byFence: RowRequest['leases']
+  readonly #byFence: ReadonlyMap<string, Lease> | undefined
   readonly #leases: readonly Lease[]
   readonly #request: Request
   readonly #isWrite: boolean
@@ -38,7 +38,8 @@ export class RowExchange {
   constructor(
     gateways: Gateways,
     lease: Lease,
-    { leases, envelopeDepth, ...request }: RowRequest,
+    { envelopeDepth, ...request }: RowRequest,
+    leases: ReadonlyMap<string, Lease> | undefined,
     alwaysDecimal: boolean,
   ) {
     this.#gateways = gateways

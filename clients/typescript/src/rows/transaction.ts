@@ -1,6 +1,5 @@
 /** Writes of rows and calls of functions that a gateway commits together. */
-import type { Lease } from './lease.ts'
-import type { Send } from './row-request.ts'
+import type { RowRequest, RowResponse } from './request.ts'
 import { keyValues, parseWritten, rejectOptions, type Key, type WriteOptions, type Written } from './table.ts'
 import { toJson } from './values.ts'
 
@@ -18,6 +17,18 @@ export interface PendingCall<Result = unknown> {
   readonly result: Result
 }
 
+/** What a transaction needs of a `Lease`. */
+interface TransactionLease {
+  readonly name: string
+  readonly fences: readonly { readonly name: string }[]
+  readonly tokens: Record<string, string>
+  readonly mayBeRun: boolean
+  chooseFence(name: undefined): { readonly name: string }
+  noteComplete(): void
+  noteOuterJobCompleted(): void
+  sendTransaction(request: RowRequest, leases: ReadonlyMap<string, this>): Promise<RowResponse>
+}
+
 interface TransactionResponse {
   results: { result?: unknown }[]
 }
@@ -33,21 +44,19 @@ const RESULT_DEPTH = 3
  * lock of the same client.
  */
 export class RowTransaction {
-  readonly #send: Send
-  readonly #lease: Lease
+  readonly #lease: TransactionLease
   /** Its own lease, and then the enclosing ones from the inside out. */
-  readonly #leases: readonly Lease[]
+  readonly #leases: readonly TransactionLease[]
   /** The gateway checks every token that it gets. The loss of an unused lock must not fail the writes. */
-  readonly #used: Map<string, Lease>
+  readonly #used: Map<string, TransactionLease>
   /** As JSON, because the caller may change its values before the commit. */
   readonly #operations: string[] = []
   #isOpen = true
-  #job: Lease | undefined
+  #job: TransactionLease | undefined
   #response: TransactionResponse | undefined
 
   /** @internal */
-  constructor(send: Send, lease: Lease, enclosing: readonly Lease[]) {
-    this.#send = send
+  constructor(lease: TransactionLease, enclosing: readonly TransactionLease[]) {
     this.#lease = lease
     this.#leases = [...enclosing, lease].reverse()
     this.#used = new Map(lease.fences.map(({ name }) => [name, lease]))
@@ -105,13 +114,13 @@ export class RowTransaction {
     }
     if (this.#operations.length === 0) return []
     const tokens = Object.fromEntries([...this.#used].map(([name, lease]) => [name, lease.tokens[name]]))
-    const { value } = await this.#send({
+    const request = {
       method: 'POST',
       path: '/v1/transactions',
       body: `{"tokens":${toJson(tokens)},"operations":[${this.#operations.join()}]}`,
-      leases: this.#used,
       envelopeDepth: RESULT_DEPTH,
-    })
+    }
+    const { value } = await this.#lease.sendTransaction(request, this.#used)
     for (const lease of this.#used.values()) {
       const isInsideJob = this.#job && this.#leases.lastIndexOf(lease) < this.#leases.lastIndexOf(this.#job)
       if (isInsideJob) lease.noteOuterJobCompleted()
@@ -134,7 +143,7 @@ export class RowTransaction {
     this.#used.set(name, lease)
   }
 
-  #leaseOf(fence: string): Lease {
+  #leaseOf(fence: string): TransactionLease {
     const lease = this.#leases.find(({ tokens }) => Object.hasOwn(tokens, fence))
     if (lease) return lease
     const names = [...new Set(this.#leases)].map(({ name }) => name).join(', ')

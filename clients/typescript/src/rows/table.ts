@@ -1,6 +1,5 @@
 /** The rows of a table that a gateway serves, under the token of one lease. */
-import { fencePath, type RowRequest, type RowResponse, type Send } from './row-request.ts'
-import type { Fence } from './token.ts'
+import { fencePath, type RowRequest, type RowResponse, type Send } from './request.ts'
 import { toJson, toText, type Decimal, type KeyValue } from './values.ts'
 
 /** The primary key of a row. A composite key is an array. */
@@ -65,11 +64,11 @@ export interface WrittenRows<Row> {
 export class Table<Row extends object = Record<string, unknown>> {
   readonly name: string
   readonly #send: Send
-  readonly #fence: Fence
+  readonly #fence: string
 
   /** @internal */
-  constructor(send: Send, fence: Fence, name: string) {
-    this.#send = (request) => send({ ...request, token: fence.token })
+  constructor(send: Send, fence: string, token: string, name: string) {
+    this.#send = (request) => send({ ...request, token })
     this.#fence = fence
     this.name = name
   }
@@ -143,7 +142,7 @@ export class Table<Row extends object = Record<string, unknown>> {
   }
 
   #path(key: readonly string[] = []): string {
-    return fencePath(this.#fence.name, 'tables', this.name, ...key)
+    return fencePath(this.#fence, 'tables', this.name, ...key)
   }
 
   async #write(method: string, key: string[], columns: object, options: WriteOptions): Promise<Written<Row>> {

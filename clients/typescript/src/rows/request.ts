@@ -1,7 +1,6 @@
 /** What tables and transactions need of the service that talks to the gateways. */
 import type { IncomingHttpHeaders } from 'node:http'
-import type { Lease } from './lease.ts'
-import { toText, type KeyValue } from './values.ts'
+import { toJson, toText, type KeyValue } from './values.ts'
 
 export interface RowRequest {
   method: string
@@ -11,8 +10,6 @@ export interface RowRequest {
   token?: string
   body?: string
   headers?: Record<string, string>
-  /** For a transaction: the lease of each fence whose token is in the body. */
-  leases?: ReadonlyMap<string, Lease>
   /** How many objects and arrays of the response surround a function's result. */
   envelopeDepth?: number
 }
@@ -23,6 +20,10 @@ export interface RowResponse {
 }
 
 export type Send = (request: RowRequest) => Promise<RowResponse>
+
+export function functionCall(fence: string, token: string, name: string, values: object): RowRequest {
+  return { method: 'POST', path: fencePath(fence, 'functions', name), token, body: toJson(values) }
+}
 
 export function fencePath(fence: string, ...segments: readonly KeyValue[]): string {
   const texts = [fence, ...segments].map(toText)
