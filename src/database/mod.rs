@@ -11,7 +11,7 @@ mod sqlstate;
 pub use id::DatabaseId;
 #[cfg(feature = "postgres-base")]
 pub use postgres::schema;
-pub(crate) use queue_deadline::{queue_deadline, with_queue_deadline};
+pub use queue_deadline::QueueDeadline;
 pub(crate) use sqlstate::SqlClass;
 pub use sqlstate::SqlState;
 

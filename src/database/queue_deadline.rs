@@ -1,20 +1,24 @@
 //! How long the statements of an acquisition may queue: for the acquisitions' share of a Postgres pool, or
 //! for their turn to write to SQLite.
 
+use std::time::Duration;
+
 use crate::clock::Moment;
 
-tokio::task_local! {
-    static QUEUE_DEADLINE: Moment;
-}
+/// The time until which a statement may queue, even if the usual timeout is over first.
+#[derive(Debug, Clone, Copy)]
+pub struct QueueDeadline(Option<Moment>);
 
-/// Runs a call whose statements may queue until this deadline, even if the usual timeout is over first.
-pub(crate) fn with_queue_deadline<F: Future>(deadline: Moment, call: F) -> impl Future<Output = F::Output> {
-    QUEUE_DEADLINE.scope(deadline, call)
-}
+impl QueueDeadline {
+    /// No deadline, so only the usual timeout applies.
+    pub const NONE: Self = Self(None);
 
-/// Returns the caller's deadline. Without one, it is now.
-pub(crate) fn queue_deadline() -> Moment {
-    QUEUE_DEADLINE
-        .try_with(|deadline| *deadline)
-        .unwrap_or_else(|_| Moment::now())
+    pub(crate) fn at(deadline: Moment) -> Self {
+        Self(Some(deadline))
+    }
+
+    /// Returns the time until the deadline, or the `usual` timeout if that is longer.
+    pub(super) fn extend(self, usual: Duration) -> Duration {
+        self.0.map_or(usual, |deadline| deadline.remaining().max(usual))
+    }
 }

@@ -39,7 +39,7 @@ pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
 pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
 
 use crate::{
-    database::DatabaseId,
+    database::{DatabaseId, QueueDeadline},
     error::{Error, LockHolder, Refusal, RefusalReason},
     name::FenceName,
     token::{Nonce, Secret, Token, TokenDigest},
@@ -248,6 +248,9 @@ pub struct ShareAdvice {
 }
 
 /// The fences in a database: one row each, with the current token.
+///
+/// The methods that an acquisition may have to queue for take its [`QueueDeadline`]. In Postgres, renewals
+/// and releases ignore it, because they do not use the acquisitions' share of the pool.
 #[async_trait]
 pub trait Fences: Jobs + FenceAdmin {
     /// Returns the name of this database as a lock service: `postgres` or `sqlite`.
@@ -282,15 +285,26 @@ pub trait Fences: Jobs + FenceAdmin {
 
     /// Lets later waiters pass this one until its next request, and returns when to send that. Returns `None`
     /// if the database cannot keep the waiter's position.
-    async fn suspend_waiter(&self, fence: &FenceName, nonce: &Nonce) -> Option<Duration> {
-        let _ = (fence, nonce);
+    async fn suspend_waiter(
+        &self,
+        fence: &FenceName,
+        nonce: &Nonce,
+        deadline: QueueDeadline,
+    ) -> Option<Duration> {
+        let _ = (fence, nonce, deadline);
         None
     }
 
     /// Counts a client that waits for a running job among the fence's waiters, for the next three seconds or
     /// no longer. It holds up no other waiter. Requires [`Fences::has_queue`].
-    async fn note_waiting_run(&self, fence: &FenceName, waiter: Uuid, waits: bool) -> Result<(), Error> {
-        let _ = (fence, waiter, waits);
+    async fn note_waiting_run(
+        &self,
+        fence: &FenceName,
+        waiter: Uuid,
+        waits: bool,
+        deadline: QueueDeadline,
+    ) -> Result<(), Error> {
+        let _ = (fence, waiter, waits, deadline);
         Ok(())
     }
 
@@ -304,7 +318,7 @@ pub trait Fences: Jobs + FenceAdmin {
     async fn fence(&self, fence: &FenceName) -> Result<Option<Fence>, Error>;
 
     /// Returns the state that [`Fences::take`] compares.
-    async fn state(&self, fence: &FenceName) -> Result<FenceState, Error>;
+    async fn state(&self, fence: &FenceName, deadline: QueueDeadline) -> Result<FenceState, Error>;
 
     /// Like [`Fences::state`], and also returns the secret for the tokens of external locks. No client of a
     /// gateway can guess it, and all processes that use this database read the same value.
@@ -313,7 +327,7 @@ pub trait Fences: Jobs + FenceAdmin {
     /// Sends a cheap request that queues behind the acquisitions of this process, so its duration shows how
     /// long that queue is. Returns whether it has succeeded.
     async fn probe(&self, fence: &FenceName) -> bool {
-        self.state(fence).await.is_ok()
+        self.state(fence, QueueDeadline::NONE).await.is_ok()
     }
 
     /// Acquires a lease that this database itself grants, unless another client holds or has reserved the
@@ -321,7 +335,7 @@ pub trait Fences: Jobs + FenceAdmin {
     ///
     /// # Cancel safety
     /// The fence may or may not be acquired.
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error>;
+    async fn acquire(&self, request: &AcquireRequest, deadline: QueueDeadline) -> Result<Acquisition, Error>;
 
     /// Returns the token that was granted to a request with this nonce, if it is still current. Pass
     /// `lock_ttl` if the caller renews its lock in another service, to extend the expiry time in the row.
@@ -331,15 +345,16 @@ pub trait Fences: Jobs + FenceAdmin {
         fence: &FenceName,
         nonce: &Nonce,
         lock_ttl: Option<Duration>,
+        deadline: QueueDeadline,
     ) -> Result<Option<Token>, Error> {
         // This finds only a token of the present server run. In SQLite, no other token is current.
-        let state = self.state(fence).await?;
+        let state = self.state(fence, deadline).await?;
         let token = Token {
             number: state.number,
             secret: Secret::new(nonce, &state.server_run),
         };
         let confirmed = match (self.check(fence, &token.digest()).await, lock_ttl) {
-            (Ok(()), Some(ttl)) => self.extend(fence, &token, ttl).await,
+            (Ok(()), Some(ttl)) => self.extend(fence, &token, ttl, deadline).await,
             (checked, _) => checked,
         };
         match confirmed {
@@ -350,10 +365,20 @@ pub trait Fences: Jobs + FenceAdmin {
 
     /// Returns the slot of the semaphore `name` that was granted to a request with this nonce, if its lease
     /// has not expired. Postgres also extends that lease.
-    async fn repeat_slot_grant(&self, name: &FenceName, nonce: &Nonce) -> Result<Option<FenceName>, Error> {
+    async fn repeat_slot_grant(
+        &self,
+        name: &FenceName,
+        nonce: &Nonce,
+        deadline: QueueDeadline,
+    ) -> Result<Option<FenceName>, Error> {
         for slot in self.fences_in_use(&name.slot_prefix(), "", u32::MAX).await? {
             let slot_nonce = nonce.for_fence(&slot.name);
-            if slot.is_held && self.repeat_grant(&slot.name, &slot_nonce, None).await?.is_some() {
+            if slot.is_held
+                && self
+                    .repeat_grant(&slot.name, &slot_nonce, None, deadline)
+                    .await?
+                    .is_some()
+            {
                 return Ok(Some(slot.name));
             }
         }
@@ -402,21 +427,32 @@ pub trait Fences: Jobs + FenceAdmin {
     ///
     /// # Cancel safety
     /// The token may or may not be replaced.
-    async fn take(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error>;
+    async fn take(&self, request: &TakeRequest<'_>, deadline: QueueDeadline) -> Result<Option<Token>, Error>;
 
     /// Renews a lease, and returns its TTL if this database granted it. An expired lease can be renewed too,
     /// as long as no other client has acquired the fence.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is over.
-    async fn renew(&self, fence: &FenceName, token: &Token) -> Result<Option<Duration>, Error>;
+    async fn renew(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        deadline: QueueDeadline,
+    ) -> Result<Option<Duration>, Error>;
 
     /// Renews the lease of a client that has just renewed its lock in another service, for this TTL. Postgres
     /// ignores `ttl`, and uses the one in the fence's row.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is over.
-    async fn extend(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<(), Error>;
+    async fn extend(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        ttl: Duration,
+        deadline: QueueDeadline,
+    ) -> Result<(), Error>;
 
     /// Renews the lease of a client that had lost its lock in another service, and has acquired it again. The
     /// fence gets a new generation, which rejects a delayed [`Fences::take`] from a client that held the lock
@@ -435,7 +471,13 @@ pub trait Fences: Jobs + FenceAdmin {
     ///
     /// # Cancel safety
     /// The lease may or may not be released.
-    async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error>;
+    async fn release(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        release: Release,
+        deadline: QueueDeadline,
+    ) -> Result<bool, Error>;
 
     /// Releases the lease of a fence without its token, and returns whether there was a lease. If `number` is
     /// given, a lease with another number is left alone.
@@ -460,11 +502,22 @@ pub trait Jobs: Send + Sync {
     async fn done_for(&self, fence: &FenceName) -> Result<Option<ScheduledTime>, Error>;
 
     /// Returns whether the job is due for a scheduled time, or why it is not.
-    async fn run_state(&self, fence: &FenceName, run: RunRequest) -> Result<RunState, Error>;
+    async fn run_state(
+        &self,
+        fence: &FenceName,
+        run: RunRequest,
+        deadline: QueueDeadline,
+    ) -> Result<RunState, Error>;
 
     /// Marks a lease as the run for a scheduled time. Its release then stores a success, unless the run has
     /// failed. Returns `false` if that time is not due, or if the token is not current.
-    async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error>;
+    async fn begin_run(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        run: RunRequest,
+        deadline: QueueDeadline,
+    ) -> Result<bool, Error>;
 
     /// Releases the lease of a job, and returns its verdict. For a scheduled run, a repeated call returns the
     /// same verdict.

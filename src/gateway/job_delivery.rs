@@ -20,6 +20,7 @@ use crate::{
     clock::Moment,
     error::Error,
     lease::{AcquireOptions, LeaseGrant, LeaseKind, Skip, SkipReason},
+    lock::Attempt,
     name::FenceName,
     token::Nonce,
 };
@@ -37,7 +38,7 @@ const LATE_CHECK_PAUSES: [u64; 6] = [1, 2, 4, 8, 16, 32];
 
 /// One of the proxy's attempts.
 #[derive(Clone)]
-struct Attempt {
+struct ProxyAttempt {
     gateway: Arc<Gateway>,
     fence: FenceName,
     nonce: Nonce,
@@ -57,7 +58,7 @@ pub(super) async fn acquire(
     options: AcquireOptions,
     nonce: Nonce,
 ) -> Result<Result<LeaseGrant, Skip>, Error> {
-    let attempt = Attempt {
+    let attempt = ProxyAttempt {
         gateway: gateway.clone(),
         fence: fence.clone(),
         nonce,
@@ -65,7 +66,8 @@ pub(super) async fn acquire(
         duration: kind.reservation().unwrap_or_default().max(options.ttl),
     };
     let (locks, undo) = (&gateway.locks, UndoGuard::new(attempt.clone().undo()));
-    let acquire = |options| Box::pin(locks.acquire_grant_as(fence, kind, options));
+    let timeout = gateway.lock_request_timeout();
+    let acquire = |options| Box::pin(locks.acquire_grant_as(fence, kind, options, timeout));
     let mut acquired = acquire(options.clone()).await?;
     // The holder has left. It may have been an earlier attempt, whose undo has come in between.
     if matches!(&acquired, Err(skip) if skip.reason() == SkipReason::Running && skip.holder.is_none()) {
@@ -91,7 +93,9 @@ pub(super) async fn acquire(
         undo.disarm();
         return Ok(Ok(grant));
     }
-    locks.release_as(fence, &grant.token, true).await?;
+    locks
+        .release_unused(fence, &grant.token, &Attempt::exempt(timeout))
+        .await?;
     undo.disarm();
     // Without a nonce, an acquisition undoes itself.
     acquire(AcquireOptions {
@@ -101,7 +105,7 @@ pub(super) async fn acquire(
     .await
 }
 
-impl Attempt {
+impl ProxyAttempt {
     async fn undo(self) {
         let Ok(permit) = self.gateway.job_undos.clone().try_acquire_owned() else {
             return;

@@ -49,7 +49,9 @@ pub use {
     metrics::{METRICS, Metric, MetricKind, count_dropped_log_line},
 };
 
-use crate::{database::DatabaseError, error::Error, lease::Locks, problem, store::Store};
+use crate::{
+    database::DatabaseError, error::Error, lease::Locks, lock::RequestTimeout, problem, store::Store,
+};
 use api::HealthState;
 use auth::{AuthenticatedClient, Rights};
 use connection_limit::ConnectionLimit;
@@ -120,16 +122,16 @@ impl Gateway {
         result.unwrap_or_else(|_| Err(DatabaseError::Unavailable(no_answer_within(timeout)).into()))
     }
 
-    /// Gives each request that `call` sends to the lock service two thirds of `lease_timeout`. A gateway that
-    /// is cut off from the service has to say so while its client still waits, and can try another gateway.
-    fn limit_lock_requests<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
-        crate::lock::with_request_timeout(self.config.lease_timeout * 2 / 3, call)
+    /// Returns how long each request to the lock service may take: two thirds of `lease_timeout`. A gateway
+    /// that is cut off from the service has to say so while its client still waits, and can try another one.
+    fn lock_request_timeout(&self) -> RequestTimeout {
+        RequestTimeout::new(self.config.lease_timeout * 2 / 3)
     }
 
     /// Runs a request to the lock service, with a timeout.
     async fn lock_request<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let timeout = self.config.lease_timeout;
-        let result = tokio::time::timeout(timeout, self.limit_lock_requests(request)).await;
+        let result = tokio::time::timeout(timeout, request).await;
         result.unwrap_or_else(|_| {
             Err(Error::LockServiceUnavailable {
                 service: self.locks.service_name().into(),

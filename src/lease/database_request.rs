@@ -12,10 +12,10 @@ use super::{LeaseGrant, Locks, kind::AcquireParams, options::TTL_RANGE};
 use crate::{
     background_release::{self, UndoGuard},
     clock::Moment,
-    database::{DatabaseError, queue_deadline, with_queue_deadline},
+    database::{DatabaseError, QueueDeadline},
     error::Error,
     fence::{AcquireRequest, Acquisition},
-    lock::{QueuePlace, Term},
+    lock::{Attempt, QueuePlace, Term},
     name::FenceName,
     token::Nonce,
 };
@@ -42,6 +42,7 @@ pub(super) enum Response {
 pub(super) struct DatabaseRequest<'a> {
     locks: &'a Locks,
     params: &'a AcquireParams,
+    attempt: &'a Attempt,
     request: AcquireRequest,
     give_up: Moment,
     place: Arc<QueuePlace>,
@@ -57,7 +58,9 @@ impl<'a> DatabaseRequest<'a> {
         params: &'a AcquireParams,
         give_up: Moment,
         place: QueuePlace,
+        attempt: &'a Attempt,
     ) -> Result<Self, Error> {
+        let deadline = attempt.queue_deadline;
         let request = AcquireRequest {
             fence: fence.clone(),
             slots: params.kind.slots(),
@@ -66,7 +69,7 @@ impl<'a> DatabaseRequest<'a> {
             label: params.options.label.clone(),
             nonce: params.options.nonce.clone().unwrap_or_else(Nonce::random),
             over: match params.kind.slots() {
-                None => locks.states.get(&*locks.fences, fence).await?.number,
+                None => locks.states.get(&*locks.fences, fence, deadline).await?.number,
                 Some(_) => 0,
             },
             waits: None,
@@ -74,6 +77,7 @@ impl<'a> DatabaseRequest<'a> {
         Ok(Self {
             locks,
             params,
+            attempt,
             request,
             give_up,
             place: place.into(),
@@ -117,7 +121,7 @@ impl<'a> DatabaseRequest<'a> {
                 // The TTL counts from `sent`. After a slow response, renew first, so that the caller does not
                 // start with a lease that is near or past its deadline.
                 if term.is_renewal_due() {
-                    match self.locks.renew(&fence, &token).await {
+                    match self.locks.renew_with(&fence, &token, self.attempt).await {
                         Err(Error::LeaseLost) => return Ok(Response::Changed),
                         // After another error, the holder's renewals try again.
                         renewed => term = renewed.unwrap_or(term),
@@ -160,11 +164,11 @@ impl<'a> DatabaseRequest<'a> {
         );
         let needs_undo = self.params.options.nonce.is_none();
         let mut undo = needs_undo.then(|| Undo::new(undo(self.locks.clone(), request.clone()).boxed()));
-        let deadline = queue_deadline();
+        let deadline = self.attempt.queue_deadline;
         // Finish the request even if this future is dropped. The database would still execute a dropped
         // request, possibly after the undo, and that lease would stay until it expires.
         let (acquired, undo) = background_release::complete(async move {
-            let acquired = with_queue_deadline(deadline, fences.acquire(&request)).await;
+            let acquired = fences.acquire(&request, deadline).await;
             // Leave the local queue only now, so that a retry waits for this request. Otherwise this request
             // could acquire the fence again after the caller has released the retry's lease.
             drop(place);
@@ -202,7 +206,7 @@ async fn undo(locks: Locks, request: AcquireRequest) {
     };
     let fence = &request.fence;
     let release = || async {
-        match locks.fences.acquire(&request).await? {
+        match locks.fences.acquire(&request, QueueDeadline::NONE).await? {
             Acquisition::Granted(fence, token) => locks.release_as(&fence, &token, true).await.map(drop),
             // The original request may still arrive, and would succeed once the current holder releases the
             // fence. Return an error, so that the undo is retried.

@@ -2,8 +2,10 @@
 
 use super::{Locks, label::default_label};
 use crate::{
+    database::QueueDeadline,
     error::Error,
     fence::{Ending, Fence, ForceNote},
+    lock::RequestTimeout,
     name::{FenceName, NameError},
 };
 
@@ -98,11 +100,11 @@ impl Locks {
         note: &ForceNote,
     ) -> Result<bool, Error> {
         let was_held = if let Some(service) = &self.service {
-            let number = self.fences.state(fence).await?.number;
+            let number = self.fences.state(fence, QueueDeadline::NONE).await?.number;
             if expected.is_some_and(|expected| expected != number) {
                 return Err(Error::LeaseLost);
             }
-            let had_lock = match service.status(fence).await {
+            let had_lock = match service.status(fence, RequestTimeout::DEFAULT).await {
                 Ok(status) => status.holder.is_some(),
                 // An operator must be able to delete a lock that cannot be read.
                 Err(Error::LockServiceCorrupt { .. }) => true,
@@ -119,7 +121,7 @@ impl Locks {
             let had_token = self.fences.force_release(fence, expected, note).await?;
             if !had_token
                 && let Some(expected) = expected
-                && self.fences.state(fence).await?.number != expected
+                && self.fences.state(fence, QueueDeadline::NONE).await?.number != expected
             {
                 return Err(Error::LeaseLost);
             }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, OuterLeases, default_label, kind::AcquireParams};
 use crate::{
     clock::Moment,
+    database::QueueDeadline,
     error::{Error, RefusalReason},
     fence::{TakeCondition, TakeRequest},
     lock::{QueuePlace, Term},
@@ -83,7 +84,7 @@ impl Locks {
             // state is then out of date, and the database rejects the request.
             let name = fence.clone();
             let before = self
-                .call(move |locks| async move { locks.fences.state(&name).await })
+                .call(move |locks| async move { locks.fences.state(&name, QueueDeadline::NONE).await })
                 .await?;
             renew().await?;
             let name = fence.clone();
@@ -107,7 +108,7 @@ impl Locks {
     }
 
     async fn take_unless_reserved(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
-        if let Some(token) = self.fences.take(request).await? {
+        if let Some(token) = self.fences.take(request, QueueDeadline::NONE).await? {
             return Ok(Some(token));
         }
         match self
@@ -194,7 +195,7 @@ impl Locks {
             // The server was restarted.
             (Err(Error::Refused(_)), Some(Keeper::Program(renew))) => {
                 renew().await?;
-                self.fences.renew(fence, token).await?;
+                self.fences.renew(fence, token, QueueDeadline::NONE).await?;
             }
             // `fencegate run` is going to renew it.
             (Err(Error::Refused(_)), _) => {}

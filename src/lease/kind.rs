@@ -3,7 +3,12 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use super::{AcquireOptions, LeaseGrant, Locks, Skip};
-use crate::{error::Error, fence::RunRequest, name::FenceName};
+use crate::{
+    error::Error,
+    fence::RunRequest,
+    lock::{Attempt, RequestTimeout},
+    name::FenceName,
+};
 
 /// How long a fence can be reserved.
 const ONCE_RANGE: RangeInclusive<Duration> =
@@ -85,8 +90,10 @@ impl Locks {
         fence: &FenceName,
         options: AcquireOptions,
     ) -> Result<LeaseGrant, Error> {
+        let attempt = Attempt::new(&self.admission, options.wait, RequestTimeout::DEFAULT);
         let kind = LeaseKind::Plain;
-        self.acquire_fence(fence, &AcquireParams { options, kind }).await
+        self.acquire_fence(fence, &AcquireParams { options, kind }, &attempt)
+            .await
     }
 
     /// Acquires a lease of any kind without automatic renewal. A job that does not get its lease is skipped.
@@ -98,16 +105,29 @@ impl Locks {
         fence: &FenceName,
         kind: LeaseKind,
         options: AcquireOptions,
+        timeout: RequestTimeout,
     ) -> Result<Result<LeaseGrant, Skip>, Error> {
+        let attempt = Attempt::new(&self.admission, options.wait, timeout);
         match kind {
-            LeaseKind::Plain => self.acquire_grant(fence, options).await.map(Ok),
-            LeaseKind::Once(_) => match self.acquire_fence(fence, &AcquireParams { options, kind }).await {
-                // The fence is held, even if the reason cannot be read.
-                Err(held @ Error::Held { .. }) => self.read_skip_reason(fence).await.map(Err).or(Err(held)),
-                granted => granted.map(Ok),
-            },
-            LeaseKind::OnceFor(run) => self.acquire_run(fence, run, options).await,
-            LeaseKind::Slot(limit) => self.acquire_free_slot(fence, limit, options).await.map(Ok),
+            LeaseKind::Plain | LeaseKind::Once(_) => {
+                let granted = self
+                    .acquire_fence(fence, &AcquireParams { options, kind }, &attempt)
+                    .await;
+                // The lookup of the reason needs no turn.
+                drop(attempt);
+                match granted {
+                    // The fence is held, even if the reason cannot be read.
+                    Err(held @ Error::Held { .. }) if kind.is_job() => {
+                        self.read_skip_reason(fence).await.map(Err).or(Err(held))
+                    }
+                    granted => granted.map(Ok),
+                }
+            }
+            LeaseKind::OnceFor(run) => self.acquire_run(fence, run, options, &attempt).await,
+            LeaseKind::Slot(limit) => self
+                .acquire_free_slot(fence, limit, options, &attempt)
+                .await
+                .map(Ok),
         }
     }
 }

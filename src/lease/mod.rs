@@ -64,7 +64,7 @@ use crate::{
         Database, FencedTransaction, Isolation, Outcome, Release, Verdict,
         claim::{Claim, Claims, LeaseState},
     },
-    lock::Term,
+    lock::{Attempt, RequestTimeout, Term},
     name::FenceName,
     token::Token,
 };
@@ -544,10 +544,16 @@ impl LeaseProvider for Locks {
         }
     }
 
-    async fn renew_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<Term, Error> {
+    async fn renew_lease(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        ttl: Duration,
+        timeout: RequestTimeout,
+    ) -> Result<Term, Error> {
         match self.keeper {
             Some(_) => self.check_kept(fence, token, ttl).await,
-            None => self.renew(fence, token).await,
+            None => self.renew_with(fence, token, &Attempt::exempt(timeout)).await,
         }
     }
 
@@ -559,7 +565,8 @@ impl LeaseProvider for Locks {
     }
 
     async fn release_lease(&self, fence: &FenceName, token: &Token) -> Result<(), Error> {
-        let release = self.release_both_at_once(fence, token, Release::Plain);
+        let attempt = Attempt::exempt(RequestTimeout::DEFAULT);
+        let release = self.release_both_at_once(fence, token, Release::Plain, &attempt);
         release.await.map(drop)
     }
 

@@ -13,7 +13,7 @@ use crate::{
     clock::Moment,
     database::DatabaseError,
     error::Error,
-    lock::{LockRequest, LockService, Poll, Term},
+    lock::{Attempt, LockRequest, LockService, Poll, RequestTimeout, Term},
     name::FenceName,
     token::{Secret, Token},
 };
@@ -45,9 +45,14 @@ impl Locks {
         fence: &FenceName,
         options: &AcquireOptions,
         lock_ttl: Option<Duration>,
+        attempt: &Attempt,
     ) -> Result<Option<Token>, Error> {
         match &options.nonce {
-            Some(nonce) => self.fences.repeat_grant(fence, nonce, lock_ttl).await,
+            Some(nonce) => {
+                self.fences
+                    .repeat_grant(fence, nonce, lock_ttl, attempt.queue_deadline)
+                    .await
+            }
             None => Ok(None),
         }
     }
@@ -58,17 +63,22 @@ impl Locks {
         &self,
         fence: &FenceName,
         options: &AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<bool, Error> {
-        if self.repeated_token(fence, options, None).await?.is_some() {
+        let token = self.repeated_token(fence, options, None, attempt).await?;
+        if token.is_some() {
             return Ok(true);
         }
         let (Some(service), Some(nonce)) = (&self.service, &options.nonce) else {
             return Ok(false);
         };
         // The lock may have no token yet. It can get one only in the server run of its request.
-        let state = self.states.get(&*self.fences, fence).await?;
+        let state = self
+            .states
+            .get(&*self.fences, fence, attempt.queue_deadline)
+            .await?;
         let owner = Secret::new(nonce, &state.server_run).owner();
-        match service.renew(fence, &owner).await {
+        match service.renew(fence, &owner, attempt.request_timeout).await {
             Err(Error::LeaseLost) => Ok(false),
             renewed => renewed.map(|_| true),
         }
@@ -80,15 +90,16 @@ impl Locks {
         service: &Arc<dyn LockService>,
         request: &LockRequest,
         options: &AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<Option<LeaseGrant>, Error> {
         tokio::time::sleep(EARLIER_RUN_DELAY).await;
         let sent = Moment::now();
         match self
-            .repeated_token(&request.fence, options, Some(options.ttl))
+            .repeated_token(&request.fence, options, Some(options.ttl), attempt)
             .await?
         {
             Some(token) if token.secret.owner() != request.owner => {
-                renew_lock(service, &request.fence, token, sent).await
+                renew_lock(service, &request.fence, token, sent, attempt.request_timeout).await
             }
             _ => Ok(None),
         }
@@ -107,7 +118,10 @@ impl Locks {
             wait: Duration::ZERO,
             ..options.clone()
         };
-        match self.acquire_grant_as(fence, kind.for_undo(), options).await {
+        match self
+            .acquire_grant_as(fence, kind.for_undo(), options, RequestTimeout::DEFAULT)
+            .await
+        {
             Ok(Ok(grant)) => self.release_as(&grant.fence, &grant.token, true).await.map(drop),
             Ok(Err(_)) | Err(Error::Held { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -122,20 +136,24 @@ impl Locks {
         fence: &FenceName,
         params: &AcquireParams,
         mut held: Error,
+        attempt: &Attempt,
     ) -> Result<LeaseGrant, Error> {
         let (give_up, mut pauses) = (Moment::now() + MAX_EXCHANGE_TIME, Poll::pauses());
         let mut retry = params.clone();
         retry.options.wait = Duration::ZERO;
         loop {
-            match self.find_occupant(service, fence, &params.options).await? {
+            match self
+                .find_occupant(service, fence, &params.options, attempt)
+                .await?
+            {
                 Occupant::OwnLease(grant) => return Ok(grant),
                 Occupant::OtherClient => return Err(held),
                 Occupant::Unknown if give_up.has_passed() => {
                     return Err(DatabaseError::Conflict(LOCK_WITHOUT_TOKEN.into()).into());
                 }
-                Occupant::Unknown => Poll::default().pause(pauses.next_pause()).await,
+                Occupant::Unknown => Poll::default().pause(pauses.next_pause(), attempt).await,
             }
-            held = match self.queue_for_fence(fence, &retry).await {
+            held = match self.queue_for_fence(fence, &retry, attempt).await {
                 Err(held @ Error::Held { .. }) => held,
                 acquired => return acquired,
             };
@@ -147,23 +165,28 @@ impl Locks {
         service: &Arc<dyn LockService>,
         fence: &FenceName,
         options: &AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<Occupant, Error> {
         // The row first: an earlier attempt that gets its token just now must not count as another client.
         let found = self.fences.fence(fence).await?;
         let is_in_use = found
             .is_some_and(|found| found.is_held && found.expires_in.is_some() || found.reserved_for.is_some());
         let sent = Moment::now();
-        match self.repeated_token(fence, options, Some(options.ttl)).await? {
+        match self
+            .repeated_token(fence, options, Some(options.ttl), attempt)
+            .await?
+        {
             None if is_in_use => return Ok(Occupant::OtherClient),
             None => {}
             Some(token) => {
-                if let Some(grant) = renew_lock(service, fence, token, sent).await? {
+                if let Some(grant) = renew_lock(service, fence, token, sent, attempt.request_timeout).await? {
                     return Ok(Occupant::OwnLease(grant));
                 }
             }
         }
         // All attempts have the same label.
-        Ok(match service.status(fence).await?.holder {
+        let status = service.status(fence, attempt.request_timeout).await?;
+        Ok(match status.holder {
             Some(holder) if holder.is_external || holder.label != options.label => Occupant::OtherClient,
             _ => Occupant::Unknown,
         })
@@ -177,8 +200,9 @@ async fn renew_lock(
     fence: &FenceName,
     token: Token,
     sent: Moment,
+    timeout: RequestTimeout,
 ) -> Result<Option<LeaseGrant>, Error> {
-    match service.renew(fence, &token.secret.owner()).await {
+    match service.renew(fence, &token.secret.owner(), timeout).await {
         Err(Error::LeaseLost) => Ok(None),
         renewed => Ok(Some(LeaseGrant {
             fence: fence.clone(),

@@ -10,7 +10,7 @@ use crate::{
     clock::Moment,
     database::DatabaseError,
     error::Error,
-    lock::{Poll, admission},
+    lock::{Attempt, Poll},
     name::{FenceName, NameError},
 };
 
@@ -73,21 +73,19 @@ impl Locks {
         name: &FenceName,
         limit: u32,
         options: AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<LeaseGrant, Error> {
         options.check()?;
         let (slots, give_up) = (name.slots(limit)?, Moment::now() + options.wait);
-        let wait = options.wait;
         let acquired = if self.service.is_none() && self.fences.has_queue() {
             let params = AcquireParams {
                 options,
                 kind: LeaseKind::Slot(limit),
             };
             let place = self.queues.place(name);
-            let acquisition = Box::pin(self.acquire_from_database(name, &params, give_up, place));
-            self.admission.run(wait, acquisition).await
+            Box::pin(self.acquire_from_database(name, &params, give_up, place, attempt)).await
         } else {
-            let acquisition = Box::pin(self.poll_slots(name, &slots, &options, give_up));
-            self.admission.run(wait, acquisition).await
+            Box::pin(self.poll_slots(name, &slots, &options, give_up, attempt)).await
         };
         match acquired {
             // The fence of that name is another lock, so its holder is not in the way.
@@ -105,17 +103,21 @@ impl Locks {
         slots: &[FenceName],
         options: &AcquireOptions,
         give_up: Moment,
+        attempt: &Attempt,
     ) -> Result<LeaseGrant, Error> {
         if let Some(nonce) = &options.nonce {
-            admission::take_turn().await?;
+            attempt.acquire_permit().await?;
             // The response to an earlier request may have been lost.
-            if let Some(slot) = self.fences.repeat_slot_grant(name, nonce).await?
-                && let Some(grant) = self.try_slot(&slot, options).await?
+            if let Some(slot) = self
+                .fences
+                .repeat_slot_grant(name, nonce, attempt.queue_deadline)
+                .await?
+                && let Some(grant) = self.try_slot(&slot, options, attempt).await?
             {
                 return Ok(grant);
             }
             if !give_up.has_passed() {
-                admission::give_up_turn();
+                attempt.release_permit();
             }
         }
         // One local queue for each limit. A caller that does not get to its front still tries once: another
@@ -124,9 +126,9 @@ impl Locks {
             Some(last) => self.queues.first_place(&last.queue_of_slots(), give_up).await,
             None => None,
         };
-        let attempt = || self.try_free_slots(name, slots, options);
+        let try_acquire = || self.try_free_slots(name, slots, options, attempt);
         let acquired = Poll::default()
-            .until_acquired(give_up.remaining(), attempt)
+            .until_acquired(give_up.remaining(), attempt, try_acquire)
             .await?;
         acquired.ok_or_else(|| Error::Held {
             fence: name.clone(),
@@ -139,11 +141,12 @@ impl Locks {
         name: &FenceName,
         slots: &[FenceName],
         options: &AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<Option<LeaseGrant>, Error> {
-        admission::take_turn().await?;
+        attempt.acquire_permit().await?;
         let held = self.held_slots(name).await?;
         for slot in slots.iter().filter(|slot| !held.contains(slot)) {
-            if let Some(grant) = self.try_slot(slot, options).await? {
+            if let Some(grant) = self.try_slot(slot, options, attempt).await? {
                 return Ok(Some(grant));
             }
         }
@@ -154,13 +157,18 @@ impl Locks {
         &self,
         slot: &FenceName,
         options: &AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<Option<LeaseGrant>, Error> {
         let options = AcquireOptions {
             wait: Duration::ZERO,
             nonce: options.nonce.as_ref().map(|nonce| nonce.for_fence(slot)),
             ..options.clone()
         };
-        match self.acquire_grant(slot, options).await {
+        let params = AcquireParams {
+            options,
+            kind: LeaseKind::Plain,
+        };
+        match self.acquire_fence(slot, &params, attempt).await {
             Err(
                 Error::Held { .. }
                 | Error::Database(DatabaseError::Conflict(_) | DatabaseError::LockedElsewhere(_)),

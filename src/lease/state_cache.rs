@@ -9,6 +9,7 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::Mutex;
 
 use crate::{
+    database::QueueDeadline,
     error::Error,
     fence::{FenceState, Fences},
     name::FenceName,
@@ -23,17 +24,27 @@ pub(super) struct StateCache(Arc<Mutex<HashMap<FenceName, FenceState>>>);
 
 impl StateCache {
     /// Returns the last known state, or reads it.
-    pub(super) async fn get(&self, fences: &dyn Fences, fence: &FenceName) -> Result<FenceState, Error> {
+    pub(super) async fn get(
+        &self,
+        fences: &dyn Fences,
+        fence: &FenceName,
+        deadline: QueueDeadline,
+    ) -> Result<FenceState, Error> {
         let cached = self.0.lock().get(fence).cloned();
         match cached {
             Some(state) => Ok(state),
-            None => self.read(fences, fence).await,
+            None => self.read(fences, fence, deadline).await,
         }
     }
 
     /// Reads the current state from the database, and caches it.
-    pub(super) async fn read(&self, fences: &dyn Fences, fence: &FenceName) -> Result<FenceState, Error> {
-        let state = fences.state(fence).await?;
+    pub(super) async fn read(
+        &self,
+        fences: &dyn Fences,
+        fence: &FenceName,
+        deadline: QueueDeadline,
+    ) -> Result<FenceState, Error> {
+        let state = fences.state(fence, deadline).await?;
         let mut states = self.0.lock();
         // After a restart of the database server, all cached states are out of date.
         let is_outdated = |cached: &FenceState| cached.server_run != state.server_run;

@@ -13,7 +13,7 @@ use super::Locks;
 use crate::{
     error::{Error, LockHolder},
     fence::{Fence, Holding},
-    lock::LockStatus,
+    lock::{LockStatus, RequestTimeout},
     name::{FenceName, NameError},
 };
 
@@ -90,7 +90,7 @@ impl Locks {
             });
         };
         let (status, found) = tokio::join!(
-            service.status(fence),
+            service.status(fence, RequestTimeout::DEFAULT),
             timeout(DATABASE_STATUS_TIMEOUT, self.fences.fence(fence))
         );
         let mut status = status?;
@@ -206,7 +206,7 @@ impl Locks {
         let Some(service) = &self.service else {
             return Ok(stored);
         };
-        let lock = service.status(&fence.name).await?;
+        let lock = service.status(&fence.name, RequestTimeout::DEFAULT).await?;
         if fence.holder_outside(service.name()).is_some() {
             return Ok(stored);
         }
@@ -264,9 +264,9 @@ impl Locks {
 
     /// Fails with [`Error::Held`] if a server shows a holder or a reservation, and with the server's own
     /// error if it does not respond.
-    pub(super) async fn require_free(&self, fence: &FenceName) -> Result<(), Error> {
+    pub(super) async fn require_free(&self, fence: &FenceName, timeout: RequestTimeout) -> Result<(), Error> {
         let status = match &self.service {
-            Some(service) => service.status(fence).await?,
+            Some(service) => service.status(fence, timeout).await?,
             None => self.read_status(fence).await?,
         };
         match self.held_by(fence, status.holder).await {

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
-use super::admission;
+use super::Attempt;
 use crate::{clock::Moment, name::FenceName, retry::Backoff};
 
 /// Bounds of the exponential backoff between two polls. A notification of a release ends a pause early.
@@ -145,26 +145,27 @@ impl Poll {
         }
     }
 
-    /// Calls `attempt` until it returns a lock. Returns `None` if the wait ends first.
+    /// Calls `try_acquire` until it returns a lock. Returns `None` if the wait ends first.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the running attempt, which must clean up after itself.
+    /// Dropping the future drops the running call, which must clean up after itself.
     pub async fn until_acquired<T, E, F: Future<Output = Result<Option<T>, E>>>(
         &self,
         wait: Duration,
-        mut attempt: impl FnMut() -> F,
+        attempt: &Attempt,
+        mut try_acquire: impl FnMut() -> F,
     ) -> Result<Option<T>, E> {
         let give_up = Moment::now() + wait;
         let mut pauses = Self::pauses();
         loop {
-            if let Some(acquired) = attempt().await? {
+            if let Some(acquired) = try_acquire().await? {
                 return Ok(Some(acquired));
             }
             let remaining = give_up.remaining();
             if remaining.is_zero() {
                 return Ok(None);
             }
-            self.pause(pauses.next_pause().min(remaining)).await;
+            self.pause(pauses.next_pause().min(remaining), attempt).await;
         }
     }
 
@@ -182,9 +183,9 @@ impl Poll {
 
     /// Sleeps for `pause`, or until it is woken: see `QueuePlace::poll`. Unless `pause` is zero, the
     /// acquisition gives up its admission turn, so that others can run meanwhile.
-    pub async fn pause(&self, pause: Duration) {
+    pub async fn pause(&self, pause: Duration, attempt: &Attempt) {
         if !pause.is_zero() {
-            admission::give_up_turn();
+            attempt.release_permit();
         }
         let _ = tokio::time::timeout(pause, self.0.notified()).await;
     }

@@ -48,9 +48,10 @@ use std::{fmt, time::Duration};
 use async_trait::async_trait;
 use uuid::Uuid;
 
+pub use admission::Attempt;
 #[doc(hidden)]
 pub use local_queue::{LocalQueues, Poll, QueuePlace};
-pub(crate) use request_timeout::{request_timeout, with_request_timeout};
+pub use request_timeout::RequestTimeout;
 pub use server_facts::{Facts, Server};
 
 use crate::{
@@ -192,8 +193,8 @@ pub trait LockService: LockServiceAdmin {
     /// already holds the lock, the last attempt of a waiter whose time is up, the resumption of a lease, and
     /// the health check.
     ///
-    /// An acquisition calls this with a turn (see the module `admission`). The implementation must give the
-    /// turn up while it waits for a holder, and take a new one before its next request.
+    /// The `attempt` of an acquisition has a turn (see the module `admission`). The implementation must give
+    /// the turn up while it waits for a holder, and take a new one before its next request.
     ///
     /// # Errors
     /// Returns [`Error::Held`] if another client still holds the lock after `request.wait`.
@@ -201,7 +202,7 @@ pub trait LockService: LockServiceAdmin {
     /// # Cancel safety
     /// If the future is dropped, the waiter leaves the queue. A lock that it has acquired is released in the
     /// background.
-    async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error>;
+    async fn acquire(&self, request: &LockRequest, attempt: &Attempt) -> Result<Lock, Error>;
 
     /// Renews a lock for another TTL.
     ///
@@ -210,38 +211,58 @@ pub trait LockService: LockServiceAdmin {
     ///
     /// # Cancel safety
     /// If the future is dropped, the lock may or may not be renewed.
-    async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error>;
+    async fn renew(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<Term, Error>;
 
     /// Like [`renew`](Self::renew), for a lock whose token has already been issued. The term may count from
     /// an earlier request, so it does not prove that the lock was still held when this call began.
-    async fn keep_alive(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
-        self.renew(fence, owner).await
+    async fn keep_alive(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<Term, Error> {
+        self.renew(fence, owner, timeout).await
     }
 
     /// Releases a lock. Returns whether the owner held it until then.
     ///
     /// # Cancel safety
     /// If the future is dropped, the lock may or may not be released.
-    async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error>;
+    async fn release(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<bool, Error>;
 
     /// Releases the lock that `request` acquired, unless a later request of the same owner has acquired it
     /// since. The service itself checks that, so the call is harmless however late it arrives.
     ///
     /// # Cancel safety
     /// If the future is dropped, the lock may or may not be released.
-    async fn abandon(&self, request: &LockRequest) -> Result<(), Error>;
+    async fn abandon(&self, request: &LockRequest, timeout: RequestTimeout) -> Result<(), Error>;
 
     /// Returns whether the current lock has this number and is an external lock, whose holder does not use
     /// fencegate. Always returns `false` for services without numbers.
-    async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {
-        let _ = (fence, number);
+    async fn is_external_lock(
+        &self,
+        fence: &FenceName,
+        number: i64,
+        timeout: RequestTimeout,
+    ) -> Result<bool, Error> {
+        let _ = (fence, number, timeout);
         Ok(false)
     }
 
     /// Sends a cheap request, and returns whether it has succeeded. The request queues behind the other
     /// requests of this process, so admission control uses its duration to measure the queueing delay.
     async fn probe(&self, fence: &FenceName) -> bool {
-        self.status(fence).await.is_ok()
+        self.status(fence, RequestTimeout::DEFAULT).await.is_ok()
     }
 
     /// Checks that the service grants locks to this client. The default acquires and releases one, because a
@@ -249,8 +270,12 @@ pub trait LockService: LockServiceAdmin {
     async fn check(&self) -> Result<(), Error> {
         let owner = Secret::new(&Nonce::random(), HEALTH_CHECK_FENCE).owner();
         let request = LockRequest::new(HEALTH_CHECK_FENCE.parse()?, owner, HEALTH_CHECK_TTL);
-        match self.acquire(&request).await {
-            Ok(_) => self.release(&request.fence, &owner).await.map(drop),
+        let attempt = Attempt::exempt(RequestTimeout::DEFAULT);
+        match self.acquire(&request, &attempt).await {
+            Ok(_) => self
+                .release(&request.fence, &owner, RequestTimeout::DEFAULT)
+                .await
+                .map(drop),
             // A concurrent check holds the lock.
             Err(Error::Held { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -282,7 +307,7 @@ pub trait LockServiceAdmin: fmt::Debug + Send + Sync {
 
     /// Returns the holder of a lock, and the number of waiting clients. Either may have changed by the time
     /// the response arrives.
-    async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error>;
+    async fn status(&self, fence: &FenceName, timeout: RequestTimeout) -> Result<LockStatus, Error>;
 
     /// Returns how many clients hold or await each of these locks, or `None` if the service would need a
     /// request for each lock.

@@ -27,7 +27,8 @@ use async_trait::async_trait;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{
-    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Poll, Server, Term, admission,
+    Attempt, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Poll, RequestTimeout,
+    Server, Term,
     redis::{RedisLocks, StoredLock, finish_in_background},
     slow_servers::HEDGE_DELAY,
 };
@@ -122,12 +123,16 @@ impl Redlock {
     ///
     /// # Cancel safety
     /// If the future is dropped, the lock is released in the background.
-    async fn try_acquire(&self, request: &LockRequest) -> Result<Option<Lock>, Error> {
+    async fn try_acquire(
+        &self,
+        request: &LockRequest,
+        timeout: RequestTimeout,
+    ) -> Result<Option<Lock>, Error> {
         let sent = Moment::now();
         let mut calls = self.call_all(|server| {
             let request = request.clone();
             // Do not wait for a server that restarts, because the other servers can form a majority.
-            async move { server.try_acquire(&request, sent).await }
+            async move { server.try_acquire(&request, sent, timeout).await }
         });
         // Dropping an element of `granted` releases the lock on that server, as does dropping a call.
         let (mut granted, mut expiries, mut failures) = (Vec::new(), Vec::new(), Vec::new());
@@ -232,11 +237,12 @@ impl LockService for Redlock {
         "redlock"
     }
 
-    async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
+    async fn acquire(&self, request: &LockRequest, attempt: &Attempt) -> Result<Lock, Error> {
         let subscriptions = OnceLock::new();
-        let attempt = || async {
-            admission::take_turn().await?;
-            let lock = self.try_acquire(request).await?;
+        let timeout = attempt.request_timeout;
+        let try_acquire = || async {
+            attempt.acquire_permit().await?;
+            let lock = self.try_acquire(request, timeout).await?;
             if lock.is_none() && !request.wait.is_zero() {
                 subscriptions.get_or_init(|| {
                     self.servers
@@ -247,14 +253,15 @@ impl LockService for Redlock {
             }
             Ok::<_, Error>(lock)
         };
-        if let Some(lock) = request.poll.until_acquired(request.wait, attempt).await? {
+        let acquired = request.poll.until_acquired(request.wait, attempt, try_acquire);
+        if let Some(lock) = acquired.await? {
             return Ok(lock);
         }
         // Clients that have split the votes all give their locks back. If they all reported a holder, each
         // would skip its job.
         let (mut retries, mut pauses) = (0, Poll::pauses());
         loop {
-            let holder = self.status(&request.fence).await?.holder;
+            let holder = self.status(&request.fence, timeout).await?.holder;
             if holder.is_some() || retries == SPLIT_VOTE_RETRIES {
                 return Err(Error::Held {
                     fence: request.fence.clone(),
@@ -262,36 +269,46 @@ impl LockService for Redlock {
                 });
             }
             retries += 1;
-            request.poll.pause(pauses.next_pause()).await;
-            if let Some(lock) = attempt().await? {
+            request.poll.pause(pauses.next_pause(), attempt).await;
+            if let Some(lock) = try_acquire().await? {
                 return Ok(lock);
             }
         }
     }
 
-    async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
+    async fn renew(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<Term, Error> {
         let sent = Moment::now();
         let renew = |server: RedisLocks| {
             let (fence, owner) = (fence.clone(), *owner);
-            async move { server.renew(&fence, &owner).await }
+            async move { server.renew(&fence, &owner, timeout).await }
         };
         let terms = self.call_majority(renew).await?;
         let ttl = terms.iter().map(|term| term.ttl).min().unwrap_or_default();
         Ok(term(sent, ttl))
     }
 
-    async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
+    async fn release(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<bool, Error> {
         let release = |server: RedisLocks| {
             let (fence, owner) = (fence.clone(), *owner);
-            async move { server.release(&fence, &owner).await }
+            async move { server.release(&fence, &owner, timeout).await }
         };
         Ok(self.call_majority(release).await?.contains(&true))
     }
 
-    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+    async fn abandon(&self, request: &LockRequest, timeout: RequestTimeout) -> Result<(), Error> {
         let abandon = |server: RedisLocks| {
             let request = request.clone();
-            async move { server.abandon(&request).await }
+            async move { server.abandon(&request, timeout).await }
         };
         self.call_majority(abandon).await.map(drop)
     }
@@ -315,7 +332,7 @@ impl LockServiceAdmin for Redlock {
     async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
         let read = |server: RedisLocks| {
             let fence = fence.clone();
-            async move { server.stored_lock(&fence).await }
+            async move { server.stored_lock(&fence, RequestTimeout::DEFAULT).await }
         };
         // Any majority includes a server that has the holder's lock.
         let locks = self.call_majority(read).await?;
@@ -325,8 +342,8 @@ impl LockServiceAdmin for Redlock {
         Ok(lock.map(|lock| lock.database.clone()).unwrap_or_default())
     }
 
-    async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
-        let mut calls = self.call_all(|server| async move { server.stored_lock(fence).await });
+    async fn status(&self, fence: &FenceName, timeout: RequestTimeout) -> Result<LockStatus, Error> {
+        let mut calls = self.call_all(|server| async move { server.stored_lock(fence, timeout).await });
         let (mut locks, mut failures) = (Vec::new(), Vec::new());
         let sent = Moment::now();
         while let Some(answer) = self.next_answer(&mut calls, locks.len(), sent).await {

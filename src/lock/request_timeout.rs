@@ -1,25 +1,29 @@
-//! How long a request to a lock service may take. The caller sets that for its whole task.
+//! How long a request to a lock service may take.
 
 use std::time::Duration;
 
-/// The request timeout of callers that have set none.
+/// The usual timeout of a request whose caller has chosen none.
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-tokio::task_local! {
-    static REQUEST_TIMEOUT: Duration;
-}
+/// How long each request of a call to a lock service may take.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestTimeout(Option<Duration>);
 
-/// Runs a call in which each request to a lock service may take this long.
-pub(crate) fn with_request_timeout<F: Future>(limit: Duration, call: F) -> impl Future<Output = F::Output> {
-    REQUEST_TIMEOUT.scope(limit, call)
-}
+impl RequestTimeout {
+    /// For a caller without a time limit of its own, such as a cleanup in the background.
+    pub const DEFAULT: Self = Self(None);
 
-/// Returns the timeout that the caller has set, if any.
-pub(super) fn caller_timeout() -> Option<Duration> {
-    REQUEST_TIMEOUT.try_with(|limit| *limit).ok()
-}
+    pub(crate) fn new(limit: Duration) -> Self {
+        Self(Some(limit))
+    }
 
-/// Returns how long a request of the present caller may take.
-pub(crate) fn request_timeout() -> Duration {
-    caller_timeout().unwrap_or(DEFAULT_REQUEST_TIMEOUT)
+    /// Returns the caller's limit, or the usual one.
+    pub(crate) fn get(self) -> Duration {
+        self.unwrap_or(DEFAULT_REQUEST_TIMEOUT)
+    }
+
+    /// Returns the caller's limit, for a request that has another default.
+    pub(super) fn unwrap_or(self, default: Duration) -> Duration {
+        self.0.unwrap_or(default)
+    }
 }

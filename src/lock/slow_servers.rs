@@ -2,14 +2,14 @@
 //!
 //! No fixed timeout can do that, so they follow two rules:
 //!
-//! - A request waits for as long as its caller can use the response ([`request_timeout`]).
+//! - A request waits for as long as its caller can use the response ([`RequestTimeout`]).
 //! - A silent connection is replaced when another one has proved faster ([`find_faster_connection`]).
 
 use std::{io, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use super::request_timeout::request_timeout;
+use super::RequestTimeout;
 use crate::retry::hedge;
 
 /// How long a server may be silent before another server, or another connection, is tried as well.
@@ -19,8 +19,8 @@ pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 const SEARCH_ROUND: Duration = Duration::from_secs(6);
 
 /// Waits for a response until the caller's timeout.
-pub(super) async fn in_time<T>(response: impl Future<Output = T>) -> io::Result<T> {
-    let limit = request_timeout();
+pub(super) async fn in_time<T>(limit: RequestTimeout, response: impl Future<Output = T>) -> io::Result<T> {
+    let limit = limit.get();
     timeout(limit, response).await.map_err(|_| no_answer(limit))
 }
 

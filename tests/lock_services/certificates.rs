@@ -12,7 +12,7 @@ use fencegate::internal::{
 };
 
 use crate::support::{
-    Etcd, Redis,
+    Etcd, LockCalls, Redis,
     certificates::{url_parameters, write_certificates},
     eventually,
     eventually::CONDITION_TIMEOUT,
@@ -28,13 +28,16 @@ impl Holder {
         let locks = open_lock_service(Some(&url), "sqlite:").await.unwrap().unwrap();
         let ttl = Duration::from_secs(60);
         let request = LockRequest::new("f".parse().unwrap(), LockOwner::from([7; 32]), ttl);
-        eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
+        eventually(CONDITION_TIMEOUT, async || {
+            locks.acquire_lock(&request).await.is_ok()
+        })
+        .await;
         Self(locks, request)
     }
 
     async fn until_renewed(&self) {
         let Self(locks, request) = self;
-        let renew = async || locks.renew(&request.fence, &request.owner).await.is_ok();
+        let renew = async || locks.renew_lock(&request.fence, &request.owner).await.is_ok();
         eventually(CONDITION_TIMEOUT, renew).await;
     }
 }

@@ -10,6 +10,7 @@ pub mod eventually;
 #[cfg(feature = "cli")]
 pub mod gateway;
 pub mod installed_programs;
+mod lock_calls;
 pub mod manual;
 pub mod pgbouncer;
 pub mod pgpool;
@@ -28,6 +29,7 @@ pub mod zookeeper;
 pub use backend::Backend;
 pub use etcd::{Etcd, EtcdCluster};
 pub use eventually::eventually;
+pub use lock_calls::LockCalls;
 pub use pgbouncer::PgBouncer;
 pub use postgres::Postgres;
 pub use process::Process;

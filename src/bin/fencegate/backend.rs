@@ -14,7 +14,7 @@ use fencegate::{
             rejections::{RejectionLog, RejectionSource, rejection_reason},
         },
         lease::{LeaseGrant, LeaseKind, LeaseProvider},
-        lock::Term,
+        lock::{RequestTimeout, Term},
         overview::{Overview, check_lock_service, describe_servers},
         store::{Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write},
     },
@@ -78,7 +78,7 @@ impl Backend {
                 granted.map_err(|error| error.skip().map_or_else(|| error.into(), anyhow::Error::from))
             }
             Self::Servers { locks, .. } => Ok(self
-                .run_request(locks.acquire_grant_as(fence, kind, options))
+                .run_request(locks.acquire_grant_as(fence, kind, options, RequestTimeout::DEFAULT))
                 .await??),
         }
     }
@@ -527,10 +527,16 @@ impl LeaseProvider for Backend {
         }
     }
 
-    async fn renew_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> anyhow::Result<Term> {
+    async fn renew_lease(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        ttl: Duration,
+        timeout: RequestTimeout,
+    ) -> anyhow::Result<Term> {
         Ok(match self {
-            Self::Gateway(client) => client.renew_lease(fence, token, ttl).await?,
-            Self::Servers { locks, .. } => locks.renew_lease(fence, token, ttl).await?,
+            Self::Gateway(client) => client.renew_lease(fence, token, ttl, timeout).await?,
+            Self::Servers { locks, .. } => locks.renew_lease(fence, token, ttl, timeout).await?,
         })
     }
 

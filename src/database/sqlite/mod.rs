@@ -29,7 +29,7 @@ use self::{
     restored_file::{CommitCount, SideFile},
     sharing_lock::SharingLock,
 };
-use super::DatabaseError;
+use super::{DatabaseError, QueueDeadline};
 
 /// How long a transaction waits while another process writes.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -144,14 +144,18 @@ impl SqliteFile {
     ///
     /// # Errors
     /// - [`DatabaseError::Conflict`] if another process holds the write lock for five seconds.
-    /// - [`DatabaseError::Overloaded`] if other transactions of this process hold it for ten seconds. An
-    ///   acquisition waits until its own deadline, if that is later.
+    /// - [`DatabaseError::Overloaded`] if other transactions of this process hold it for ten seconds.
     /// - [`DatabaseError::Unavailable`] if no connection becomes free, or after an I/O error.
     ///
     /// # Cancel safety
     /// If you drop the future, nothing is written, and the next writer in the queue gets its turn.
     pub async fn begin(&self) -> Result<SqliteTransaction, DatabaseError> {
-        let timeout = super::queue_deadline().remaining().max(QUEUE_TIMEOUT);
+        self.begin_by(QueueDeadline::NONE).await
+    }
+
+    /// Like [`Self::begin`], but waits for other transactions until `deadline`, if that is later.
+    pub(crate) async fn begin_by(&self, deadline: QueueDeadline) -> Result<SqliteTransaction, DatabaseError> {
+        let timeout = deadline.extend(QUEUE_TIMEOUT);
         let writer = tokio::time::timeout(timeout, self.writer.clone().lock_owned()).await;
         let writer = writer.map_err(|_| DatabaseError::Overloaded)?;
         let mut transaction = self.pool.begin_with("begin immediate").await?;

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     database::{
-        DatabaseError, DatabaseId,
+        DatabaseError, DatabaseId, QueueDeadline,
         postgres::{self as database, Timestamp},
     },
     error::Error,
@@ -71,8 +71,14 @@ impl PostgresFences {
     }
 
     /// Requests any slot of a fence, in one queue with the other waiters for its slots.
-    async fn acquire_slot(&self, request: &AcquireRequest, slots: u32) -> Result<Acquisition, Error> {
-        let row = database::run_alone(&self.acquisitions, || {
+    async fn acquire_slot(
+        &self,
+        request: &AcquireRequest,
+        slots: u32,
+        deadline: QueueDeadline,
+    ) -> Result<Acquisition, Error> {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let row = database::run_alone(&pool, || {
             sqlx::query(
                 "select token, fence, extract(epoch from pause)::float8 as pause
                    from fencegate.acquire_slot($1, $2, $3, $4, $5, $6)",
@@ -143,8 +149,14 @@ impl Fences for PostgresFences {
         true
     }
 
-    async fn suspend_waiter(&self, fence: &FenceName, nonce: &Nonce) -> Option<Duration> {
-        let row = database::run_alone(&self.acquisitions, || {
+    async fn suspend_waiter(
+        &self,
+        fence: &FenceName,
+        nonce: &Nonce,
+        deadline: QueueDeadline,
+    ) -> Option<Duration> {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let row = database::run_alone(&pool, || {
             sqlx::query("select extract(epoch from fencegate.suspend_waiter($1, $2))::float8")
                 .bind(fence.as_str())
                 .bind(Uuid::from_bytes(nonce.0))
@@ -153,8 +165,15 @@ impl Fences for PostgresFences {
         Duration::try_from_secs_f64(seconds).ok()
     }
 
-    async fn note_waiting_run(&self, fence: &FenceName, waiter: Uuid, waits: bool) -> Result<(), Error> {
-        let noted = database::run_alone(&self.acquisitions, || {
+    async fn note_waiting_run(
+        &self,
+        fence: &FenceName,
+        waiter: Uuid,
+        waits: bool,
+        deadline: QueueDeadline,
+    ) -> Result<(), Error> {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let noted = database::run_alone(&pool, || {
             sqlx::query("select fencegate.note_waiting_run($1, $2, $3)")
                 .bind(fence.as_str())
                 .bind(waiter)
@@ -180,8 +199,9 @@ impl Fences for PostgresFences {
         Ok(id.await?.clone())
     }
 
-    async fn state(&self, fence: &FenceName) -> Result<FenceState, Error> {
-        let row = database::run_alone(&self.acquisitions, || {
+    async fn state(&self, fence: &FenceName, deadline: QueueDeadline) -> Result<FenceState, Error> {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let row = database::run_alone(&pool, || {
             sqlx::query("select number, server_run, generation from fencegate.fence_state($1)")
                 .bind(fence.as_str())
         })
@@ -201,9 +221,9 @@ impl Fences for PostgresFences {
         Ok((read_state(&row)?, row.try_get("secret")?))
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error> {
+    async fn acquire(&self, request: &AcquireRequest, deadline: QueueDeadline) -> Result<Acquisition, Error> {
         if let Some(slots) = request.slots {
-            return self.acquire_slot(request, slots).await;
+            return self.acquire_slot(request, slots, deadline).await;
         }
         // A reservation has no queue, because clients do not wait for a job that another machine has run.
         let waits = request.waits.filter(|_| request.once.is_none());
@@ -218,7 +238,8 @@ impl Fences for PostgresFences {
                    from fencegate.acquire_many(array[$1], $2, $3, $4, over => $5, waits => $6)"
             }
         };
-        let row = database::run_alone(&self.acquisitions, || {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let row = database::run_alone(&pool, || {
             let query = sqlx::query(statement)
                 .bind(request.fence.as_str())
                 .bind(database::whole_microseconds(request.ttl))
@@ -246,8 +267,10 @@ impl Fences for PostgresFences {
         fence: &FenceName,
         nonce: &Nonce,
         _lock_ttl: Option<Duration>,
+        deadline: QueueDeadline,
     ) -> Result<Option<Token>, Error> {
-        let row = database::run_alone(&self.acquisitions, || {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let row = database::run_alone(&pool, || {
             sqlx::query("select fencegate.repeat_grant($1, $2)")
                 .bind(fence.as_str())
                 .bind(Uuid::from_bytes(nonce.0))
@@ -255,8 +278,14 @@ impl Fences for PostgresFences {
         read_token(&row.await?)
     }
 
-    async fn repeat_slot_grant(&self, name: &FenceName, nonce: &Nonce) -> Result<Option<FenceName>, Error> {
-        let row = database::run_alone(&self.acquisitions, || {
+    async fn repeat_slot_grant(
+        &self,
+        name: &FenceName,
+        nonce: &Nonce,
+        deadline: QueueDeadline,
+    ) -> Result<Option<FenceName>, Error> {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let row = database::run_alone(&pool, || {
             sqlx::query("select fencegate.repeat_slot_grant($1, $2)")
                 .bind(name.as_str())
                 .bind(Uuid::from_bytes(nonce.0))
@@ -316,7 +345,7 @@ impl Fences for PostgresFences {
         read_token(&row.await?)
     }
 
-    async fn take(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
+    async fn take(&self, request: &TakeRequest<'_>, deadline: QueueDeadline) -> Result<Option<Token>, Error> {
         let (number, over) = match request.condition {
             TakeCondition::Above(number) => (Some(number), None),
             TakeCondition::Over(number) => (None, Some(number)),
@@ -345,7 +374,8 @@ impl Fences for PostgresFences {
         if request.once.is_none() && self.batches.replace(replacement).await {
             return Ok(Some(next));
         }
-        let row = database::run_alone(&self.acquisitions, || {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        let row = database::run_alone(&pool, || {
             sqlx::query("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9, ttl => $10)")
                 .bind(request.fence.as_str())
                 .bind(number)
@@ -365,7 +395,12 @@ impl Fences for PostgresFences {
         }
     }
 
-    async fn renew(&self, fence: &FenceName, token: &Token) -> Result<Option<Duration>, Error> {
+    async fn renew(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        _: QueueDeadline,
+    ) -> Result<Option<Duration>, Error> {
         let row = database::run_alone(&self.pool, || {
             sqlx::query(
                 "select fencegate.renew($1, $2) as renewed,
@@ -383,11 +418,17 @@ impl Fences for PostgresFences {
     }
 
     /// The row has the TTL from [`Fences::take`].
-    async fn extend(&self, fence: &FenceName, token: &Token, _: Duration) -> Result<(), Error> {
+    async fn extend(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        _: Duration,
+        deadline: QueueDeadline,
+    ) -> Result<(), Error> {
         if self.batches.renew(fence, token).await {
             Ok(())
         } else {
-            self.renew(fence, token).await.map(drop)
+            self.renew(fence, token, deadline).await.map(drop)
         }
     }
 
@@ -405,7 +446,13 @@ impl Fences for PostgresFences {
         }
     }
 
-    async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error> {
+    async fn release(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        release: Release,
+        _: QueueDeadline,
+    ) -> Result<bool, Error> {
         if let Release::Job(outcome) = release {
             let row = database::run_alone(&self.pool, || {
                 sqlx::query("select fencegate.release($1, $2, failed => $3, exit_code => $4)")
@@ -482,12 +529,25 @@ impl Jobs for PostgresFences {
         schedule::done_for(&self.pool, fence).await
     }
 
-    async fn run_state(&self, fence: &FenceName, run: RunRequest) -> Result<RunState, Error> {
-        schedule::run_state(&self.acquisitions, fence, run).await
+    async fn run_state(
+        &self,
+        fence: &FenceName,
+        run: RunRequest,
+        deadline: QueueDeadline,
+    ) -> Result<RunState, Error> {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        schedule::run_state(&pool, fence, run).await
     }
 
-    async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error> {
-        schedule::begin_run(&self.acquisitions, fence, token, run).await
+    async fn begin_run(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        run: RunRequest,
+        deadline: QueueDeadline,
+    ) -> Result<bool, Error> {
+        let pool = self.acquisitions.with_queue_deadline(deadline);
+        schedule::begin_run(&pool, fence, token, run).await
     }
 
     async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {

@@ -10,6 +10,7 @@ use time::OffsetDateTime;
 
 use super::TimeOutcome;
 use crate::{
+    database::QueueDeadline,
     error::Error,
     fence::{Ending, Fences, RunState, ScheduledTime},
     name::FenceName,
@@ -59,7 +60,7 @@ pub(in crate::fence) async fn read(
             continue;
         }
         // The records of successes reach further back than the history.
-        match fences.run_state(fence, time.into()).await? {
+        match fences.run_state(fence, time.into(), QueueDeadline::NONE).await? {
             RunState::Done => times.push((time, TimeOutcome::Succeeded)),
             RunState::Unknown => {}
             _ => times.push((time, outcome)),

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 
 use super::{SqliteFences, history, schedule};
 use crate::{
-    database::DatabaseError,
+    database::{DatabaseError, QueueDeadline},
     error::Error,
     fence::{Jobs, Outcome, Release, RunEnd, RunRequest, RunState, ScheduledTime},
     name::FenceName,
@@ -17,12 +17,23 @@ impl Jobs for SqliteFences {
         schedule::done_for(&mut *self.file.pool().acquire().await?, fence).await
     }
 
-    async fn run_state(&self, fence: &FenceName, run: RunRequest) -> Result<RunState, Error> {
+    async fn run_state(
+        &self,
+        fence: &FenceName,
+        run: RunRequest,
+        _: QueueDeadline,
+    ) -> Result<RunState, Error> {
         schedule::run_state(&mut *self.file.pool().acquire().await?, fence, run).await
     }
 
-    async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error> {
-        let mut transaction = self.file.begin().await?;
+    async fn begin_run(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        run: RunRequest,
+        deadline: QueueDeadline,
+    ) -> Result<bool, Error> {
+        let mut transaction = self.file.begin_by(deadline).await?;
         let seen = self.read_token_row(&mut transaction, fence).await?;
         if seen.holder.as_deref() != Some(&token.digest().hash)
             || schedule::run_state(&mut transaction, fence, run).await? != RunState::Due
@@ -35,7 +46,8 @@ impl Jobs for SqliteFences {
     }
 
     async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
-        self.end_lease(fence, token, Release::Job(outcome)).await
+        self.end_lease(fence, token, Release::Job(outcome), QueueDeadline::NONE)
+            .await
     }
 
     async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error> {

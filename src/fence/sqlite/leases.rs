@@ -13,7 +13,7 @@ use super::{
     history, schedule,
 };
 use crate::{
-    database::DatabaseError,
+    database::{DatabaseError, QueueDeadline},
     error::Error,
     fence::{
         AcquireRequest, Acquisition, Fence, FenceState, Fences, ForceNote, Outcome, Release, RunEnd,
@@ -38,7 +38,7 @@ impl Fences for SqliteFences {
             .transpose()
     }
 
-    async fn state(&self, fence: &FenceName) -> Result<FenceState, Error> {
+    async fn state(&self, fence: &FenceName, _: QueueDeadline) -> Result<FenceState, Error> {
         let mut connection = self.file.pool().acquire().await?;
         let row = self.read_token_row(&mut connection, fence).await?;
         Ok(FenceState {
@@ -50,17 +50,20 @@ impl Fences for SqliteFences {
 
     /// The server run has the boot id. The generation begins as a small number.
     async fn state_with_secret(&self, fence: &FenceName) -> Result<(FenceState, String), Error> {
-        Ok((self.state(fence).await?, self.file.server_run().to_owned()))
+        Ok((
+            self.state(fence, QueueDeadline::NONE).await?,
+            self.file.server_run().to_owned(),
+        ))
     }
 
     /// Also begins a write transaction, because a read alone would not wait for the file's write lock.
     async fn probe(&self, fence: &FenceName) -> bool {
-        self.state(fence).await.is_ok() && self.file.begin().await.is_ok()
+        self.state(fence, QueueDeadline::NONE).await.is_ok() && self.file.begin().await.is_ok()
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error> {
+    async fn acquire(&self, request: &AcquireRequest, deadline: QueueDeadline) -> Result<Acquisition, Error> {
         let fence = &request.fence;
-        let mut transaction = self.file.begin().await?;
+        let mut transaction = self.file.begin_by(deadline).await?;
         let seen = self.read_token_row(&mut transaction, fence).await?;
         if seen.holder.is_some() && seen.expires_at.is_none() {
             return Err(DatabaseError::LockedElsewhere(format!(
@@ -97,8 +100,8 @@ impl Fences for SqliteFences {
         Ok(Acquisition::Granted(fence.clone(), token))
     }
 
-    async fn take(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
-        let mut transaction = self.file.begin().await?;
+    async fn take(&self, request: &TakeRequest<'_>, deadline: QueueDeadline) -> Result<Option<Token>, Error> {
+        let mut transaction = self.file.begin_by(deadline).await?;
         let seen = self.read_token_row(&mut transaction, request.fence).await?;
         let (number, is_met) = match request.condition {
             TakeCondition::Above(number) => (number, number > seen.number),
@@ -139,8 +142,13 @@ impl Fences for SqliteFences {
         Ok(Some(token))
     }
 
-    async fn renew(&self, fence: &FenceName, token: &Token) -> Result<Option<Duration>, Error> {
-        let mut transaction = self.file.begin().await?;
+    async fn renew(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        deadline: QueueDeadline,
+    ) -> Result<Option<Duration>, Error> {
+        let mut transaction = self.file.begin_by(deadline).await?;
         let seen = self.read_row_of_holder(&mut transaction, fence, token).await?;
         let Some(ttl) = seen.ttl else { return Ok(None) };
         set_expiry(&mut transaction, fence, ttl).await?;
@@ -148,8 +156,14 @@ impl Fences for SqliteFences {
         Ok(Some(ttl))
     }
 
-    async fn extend(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<(), Error> {
-        let mut transaction = self.file.begin().await?;
+    async fn extend(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        ttl: Duration,
+        deadline: QueueDeadline,
+    ) -> Result<(), Error> {
+        let mut transaction = self.file.begin_by(deadline).await?;
         self.read_row_of_holder(&mut transaction, fence, token).await?;
         set_expiry(&mut transaction, fence, ttl).await?;
         Ok(transaction.commit().await?)
@@ -167,8 +181,14 @@ impl Fences for SqliteFences {
         Ok(transaction.commit().await?)
     }
 
-    async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error> {
-        Ok(self.end_lease(fence, token, release).await?.was_held)
+    async fn release(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        release: Release,
+        deadline: QueueDeadline,
+    ) -> Result<bool, Error> {
+        Ok(self.end_lease(fence, token, release, deadline).await?.was_held)
     }
 
     async fn force_release(
@@ -227,8 +247,9 @@ impl SqliteFences {
         fence: &FenceName,
         token: &Token,
         release: Release,
+        deadline: QueueDeadline,
     ) -> Result<RunEnd, Error> {
-        let mut transaction = self.file.begin().await?;
+        let mut transaction = self.file.begin_by(deadline).await?;
         let present = history::present(&mut transaction, self.file.server_run(), fence).await?;
         // A token from before a reboot or a restore no longer counts as held. Its last writes may be lost.
         let has_no_valid_holder = self

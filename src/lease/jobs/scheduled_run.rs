@@ -13,10 +13,14 @@ use super::{RunOptions, Skip};
 use crate::{
     background_release::{self, UndoGuard},
     clock::Moment,
+    database::QueueDeadline,
     error::Error,
     fence::{RunRequest, ScheduledTime, ScheduledTimeError},
-    lease::{AcquireOptions, Lease, LeaseGrant, Locks, OuterLeases, context, outages::is_outage},
-    lock::{Poll, admission, request_timeout},
+    lease::{
+        AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, OuterLeases, context, kind::AcquireParams,
+        outages::is_outage,
+    },
+    lock::{Attempt, Poll, RequestTimeout},
     name::{FenceName, NameError},
     retry::Backoff,
 };
@@ -67,7 +71,10 @@ impl Locks {
                     )));
                 }
             }
-            let granted = locks.acquire_run(&fence, run, options.lease.labelled()).await?;
+            let attempt = Attempt::new(&locks.admission, options.lease.wait, RequestTimeout::DEFAULT);
+            let granted = locks
+                .acquire_run(&fence, run, options.lease.labelled(), &attempt)
+                .await?;
             Ok(granted.map(|grant| {
                 let lease = Lease::start(locks, grant);
                 lease.mark_as_scheduled_run();
@@ -96,20 +103,11 @@ impl Locks {
         fence: &FenceName,
         run: RunRequest,
         options: AcquireOptions,
-    ) -> Result<Result<LeaseGrant, Skip>, Error> {
-        let wait = options.wait;
-        self.admission.run(wait, self.poll_run(fence, run, options)).await
-    }
-
-    async fn poll_run(
-        &self,
-        fence: &FenceName,
-        run: RunRequest,
-        options: AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<Result<LeaseGrant, Skip>, Error> {
         let give_up = Moment::now() + options.wait;
         // A gateway has to respond within its own timeout.
-        let begin_timeout = BEGIN_TIMEOUT.min(request_timeout() / 2);
+        let begin_timeout = BEGIN_TIMEOUT.min(attempt.request_timeout.get() / 2);
         let (may_look_again, mut last_look) = (options.wait.is_zero(), None);
         let options = AcquireOptions {
             wait: Duration::ZERO,
@@ -120,8 +118,8 @@ impl Locks {
         let waiter = Uuid::new_v4();
         let mut leave_on_drop = None;
         loop {
-            admission::take_turn().await?;
-            if let Some(skip) = self.skip_unless_due(fence, run).await? {
+            attempt.acquire_permit().await?;
+            if let Some(skip) = self.skip_unless_due(fence, run, attempt.queue_deadline).await? {
                 return Ok(Err(skip));
             }
             if is_last {
@@ -134,11 +132,13 @@ impl Locks {
                     return Ok(Err(self.explain_skip(fence, Some(run.time), found).await?));
                 }
                 let pause = pauses.next_pause();
-                Poll::default().pause(pause.min(last_look.remaining())).await;
+                Poll::default()
+                    .pause(pause.min(last_look.remaining()), attempt)
+                    .await;
                 is_last = false;
                 continue;
             }
-            if let Some(grant) = self.try_run(fence, run, &options).await? {
+            if let Some(grant) = self.try_run(fence, run, &options, attempt).await? {
                 return Ok(Ok(grant));
             }
             is_last = give_up.has_passed();
@@ -147,14 +147,21 @@ impl Locks {
                 leave_on_drop.get_or_insert_with(|| {
                     let (fences, fence) = (self.fences.clone(), fence.clone());
                     UndoGuard::new(async move {
-                        let _ = fences.note_waiting_run(&fence, waiter, false).await;
+                        let _ = fences
+                            .note_waiting_run(&fence, waiter, false, QueueDeadline::NONE)
+                            .await;
                     })
                 });
-                let _ = self.fences.note_waiting_run(fence, waiter, true).await;
+                let _ = self
+                    .fences
+                    .note_waiting_run(fence, waiter, true, attempt.queue_deadline)
+                    .await;
             }
             let _counted_here = (!is_last && !self.fences.has_queue()).then(|| self.queues.place(fence));
             let pause = pauses.next_pause();
-            Poll::default().pause(pause.min(give_up.remaining())).await;
+            Poll::default()
+                .pause(pause.min(give_up.remaining()), attempt)
+                .await;
         }
     }
 
@@ -164,17 +171,25 @@ impl Locks {
         fence: &FenceName,
         run: RunRequest,
         options: &AcquireOptions,
+        attempt: &Attempt,
     ) -> Result<Option<LeaseGrant>, Error> {
         // A lock may become free just before its token is released, which stores the last run's success. So
         // do not acquire the lock while the row still shows another client's lease.
         if self.service.is_some()
             && let Some(found) = self.fences.fence(fence).await?
             && found.holder().is_some_and(|holder| holder.expires_in.is_some())
-            && self.repeated_token(fence, options, None).await?.is_none()
+            && self
+                .repeated_token(fence, options, None, attempt)
+                .await?
+                .is_none()
         {
             return Ok(None);
         }
-        let grant = match self.acquire_grant(fence, options.clone()).await {
+        let params = AcquireParams {
+            options: options.clone(),
+            kind: LeaseKind::Plain,
+        };
+        let grant = match self.acquire_fence(fence, &params, attempt).await {
             Err(Error::Held { .. }) => return Ok(None),
             grant => grant?,
         };
@@ -186,16 +201,17 @@ impl Locks {
                 background_release::retry_until(&grant.fence, grant.term.deadline, release).await;
             })
         });
-        let has_begun = match self.fences.begin_run(fence, &grant.token, run).await {
+        let deadline = attempt.queue_deadline;
+        let has_begun = match self.fences.begin_run(fence, &grant.token, run, deadline).await {
             // No retry will follow, so release the lease.
             Err(error) if !is_outage(&error) => {
-                let _ = self.release_as(fence, &grant.token, true).await;
+                let _ = self.release_unused(fence, &grant.token, attempt).await;
                 return Err(error);
             }
             has_begun => has_begun?,
         };
         if !has_begun {
-            self.release_as(fence, &grant.token, true).await?;
+            self.release_unused(fence, &grant.token, attempt).await?;
         }
         if let Some(undo) = undo {
             undo.disarm();

@@ -5,6 +5,7 @@ use std::{fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    database::QueueDeadline,
     error::{Error, LockHolder},
     fence::{Ending, Fence, RunRequest, RunState, ScheduledTime},
     lease::Locks,
@@ -154,8 +155,9 @@ impl Locks {
         &self,
         fence: &FenceName,
         run: RunRequest,
+        deadline: QueueDeadline,
     ) -> Result<Option<Skip>, Error> {
-        Ok(match self.fences.run_state(fence, run).await? {
+        Ok(match self.fences.run_state(fence, run, deadline).await? {
             RunState::Due => None,
             RunState::Done => Some(Skip::done(fence, run.time)),
             state => {

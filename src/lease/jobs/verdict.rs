@@ -12,6 +12,7 @@ use crate::{
     error::Error,
     fence::{JobTransaction, Outcome, RunEnd, Verdict, claim::LeaseState},
     lease::{DEFAULT_TTL, Lease, LeaseProvider, Locks, OPEN_TRANSACTION_TIMEOUT},
+    lock::RequestTimeout,
     name::FenceName,
     token::Token,
 };
@@ -157,7 +158,8 @@ impl Locks {
             let fence = fence.clone();
             let owner = token.secret.owner();
             let release = background_release::complete(async move {
-                let release = || async { service.release(&fence, &owner).await.map(drop) };
+                let timeout = RequestTimeout::DEFAULT;
+                let release = || async { service.release(&fence, &owner, timeout).await.map(drop) };
                 background_release::retry_until(&fence, Moment::now() + DEFAULT_TTL, release).await;
             });
             let _ = timeout(LOCK_RELEASE_TIMEOUT, release).await;

@@ -8,29 +8,24 @@
 //! - A turn lasts for a whole attempt, so that an attempt which has begun also finishes.
 //! - A waiter gives its turn up while it waits for a holder, and takes a new one for each poll.
 //!
-//! The number of turns adapts to the servers' latency: see [`ConcurrencyLimit`].
+//! An acquisition takes and gives up its turns through its [`Attempt`]. The number of turns adapts to the
+//! servers' latency: see [`ConcurrencyLimit`].
 
+mod attempt;
 mod concurrency_limit;
 mod probe;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep, timeout},
-};
+use tokio::{sync::Semaphore, time::sleep};
 
+pub use self::attempt::Attempt;
 use self::{
     concurrency_limit::{ConcurrencyLimit, Load},
     probe::{PROBE_PAUSE, Probe, Sample},
 };
-use super::request_timeout::request_timeout;
-use crate::{
-    clock::Moment,
-    database::{DatabaseError, with_queue_deadline},
-    error::Error,
-};
+use crate::{database::DatabaseError, error::Error};
 
 /// The lowest `min_limit` of an `Admission`. A database that grants the leases may have a higher one.
 pub(crate) const MIN_LIMIT: usize = 8;
@@ -64,51 +59,6 @@ struct State {
     is_warm: bool,
 }
 
-/// The task-local state of one acquisition. A spawned task does not inherit it.
-struct AcquisitionState {
-    admission: Arc<Admission>,
-    /// When the acquisition stops waiting for the holder to release the fence.
-    wait_deadline: Moment,
-    /// When the acquisition stops waiting for a turn.
-    turn_deadline: Moment,
-    turn: Mutex<Option<Turn>>,
-}
-
-tokio::task_local! {
-    static ACQUISITION: Arc<AcquisitionState>;
-}
-
-/// Waits for a turn, unless the present acquisition has one. Does nothing outside [`Admission::run`].
-///
-/// # Errors
-/// Returns a retryable error if no turn is free before the acquisition's `turn_deadline`.
-///
-/// # Cancel safety
-/// If the future is dropped, the acquisition leaves the queue.
-pub(crate) async fn take_turn() -> Result<(), Error> {
-    let Ok(acquisition) = ACQUISITION.try_with(Arc::clone) else {
-        return Ok(());
-    };
-    if acquisition.turn.lock().is_none() {
-        let admission = &acquisition.admission;
-        let must_wait = admission.free.available_permits() == 0;
-        let time_left = acquisition.turn_deadline.remaining();
-        let queued = Instant::now();
-        let turn = timeout(time_left, Turn::wait(admission)).await.ok();
-        // After the process has stalled, the permit and the timer can both be ready, and `timeout` prefers
-        // the permit. Check the time again, or every timed-out waiter would still start its attempt.
-        let is_late = must_wait && queued.elapsed() > time_left;
-        let turn = turn.filter(|_| !is_late).ok_or_else(|| admission.overloaded())?;
-        *acquisition.turn.lock() = Some(turn);
-    }
-    Ok(())
-}
-
-/// Ends the turn of the present acquisition, which is about to wait for a holder.
-pub(crate) fn give_up_turn() {
-    let _ = ACQUISITION.try_with(|acquisition| acquisition.turn.lock().take());
-}
-
 impl Admission {
     pub(crate) fn new(service: Option<&'static str>, min_limit: usize, probe: Probe) -> Arc<Self> {
         Arc::new(Self {
@@ -124,28 +74,6 @@ impl Admission {
                 is_warm: false,
             }),
         })
-    }
-
-    /// Runs an acquisition that may wait this long for a holder. Its turn ends with it.
-    ///
-    /// An acquisition that is part of another one, such as that of a job or a slot, shares its turn and its
-    /// deadlines. `wait` is then ignored.
-    pub(crate) fn run<F: Future>(
-        self: &Arc<Self>,
-        wait: Duration,
-        acquisition: F,
-    ) -> impl Future<Output = F::Output> + use<F> {
-        let context = ACQUISITION.try_with(Arc::clone).unwrap_or_else(|_| {
-            Arc::new(AcquisitionState {
-                admission: self.clone(),
-                wait_deadline: Moment::now() + wait,
-                // A gateway's request timeout is 2/3 of `lease_timeout`. So queueing may take 8/9 of
-                // `lease_timeout`, which leaves 1/9 for the attempt.
-                turn_deadline: Moment::now() + wait + request_timeout() * 4 / 3,
-                turn: Mutex::default(),
-            })
-        });
-        with_queue_deadline(context.wait_deadline, ACQUISITION.scope(context, acquisition))
     }
 
     /// Returns the number of acquisitions that wait for a turn.

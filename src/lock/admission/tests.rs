@@ -1,16 +1,26 @@
 //! The queue and its limit, against a model of a server, on Tokio's paused clock.
 
+use std::time::Duration;
+
 use futures::{
     FutureExt,
     future::{join, join_all},
 };
-use tokio::{task::JoinSet, time::sleep_until};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
+};
 
 use super::*;
+use crate::lock::RequestTimeout;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
+
+fn begin(admission: &Arc<Admission>, wait: Duration) -> Attempt {
+    Attempt::new(admission, wait, RequestTimeout::DEFAULT)
+}
 
 /// Handles one request after the other, and is a round trip away.
 struct Server {
@@ -55,12 +65,12 @@ impl Server {
 
     async fn crowd_through(self: &Arc<Self>, admission: &Arc<Admission>, size: usize) -> Duration {
         let started = Instant::now();
-        let acquire = |server: Arc<Self>| async move {
-            take_turn().await.unwrap();
+        let acquire = |server: Arc<Self>, attempt: Attempt| async move {
+            attempt.acquire_permit().await.unwrap();
             server.clone().request().await;
             server.request().await;
         };
-        let crowd = (0..size).map(|_| admission.run(HOUR, acquire(self.clone())));
+        let crowd = (0..size).map(|_| acquire(self.clone(), begin(admission, HOUR)));
         JoinSet::from_iter(crowd).join_all().await;
         started.elapsed()
     }
@@ -241,10 +251,11 @@ async fn waiter_passes_its_turn_on_and_queues_up_again() {
     let (admission, mut turns) = full_queue().await;
     let order = Mutex::new(Vec::new());
     let poll_twice = async |name| {
+        let attempt = begin(&admission, HOUR);
         for _ in 0..2 {
-            take_turn().await.unwrap();
+            attempt.acquire_permit().await.unwrap();
             order.lock().push(name);
-            give_up_turn();
+            attempt.release_permit();
         }
     };
     let free_one_turn = async {
@@ -252,7 +263,7 @@ async fn waiter_passes_its_turn_on_and_queues_up_again() {
         assert_eq!(admission.queue_length(), 3);
         turns.pop();
     };
-    let waiters = ['a', 'b', 'c'].map(|name| admission.run(HOUR, poll_twice(name)));
+    let waiters = ['a', 'b', 'c'].map(&poll_twice);
     tokio::join!(join_all(waiters), free_one_turn);
     assert_eq!(String::from_iter(order.into_inner()), "abcabc");
 }
@@ -261,7 +272,8 @@ async fn waiter_passes_its_turn_on_and_queues_up_again() {
 async fn acquisition_without_a_turn_fails_after_its_wait_and_its_timeout() {
     let (admission, _turns) = full_queue().await;
     let started = Instant::now();
-    let error = admission.run(30 * SECOND, take_turn()).await.unwrap_err();
+    let attempt = begin(&admission, 30 * SECOND);
+    let error = attempt.acquire_permit().await.unwrap_err();
     // The wait of 30 s, and 4/3 of the default request timeout of 10 s.
     assert_eq!(started.elapsed().as_secs_f64().round(), 43.0);
     assert!(error.is_retryable() && error.to_string().contains("overloaded"));
@@ -271,7 +283,8 @@ async fn acquisition_without_a_turn_fails_after_its_wait_and_its_timeout() {
 #[tokio::test(start_paused = true)]
 async fn turn_that_comes_after_a_stall_begins_no_overdue_attempt() {
     let (admission, turns) = full_queue().await;
-    let mut acquisition = Box::pin(admission.run(SECOND, take_turn()));
+    let attempt = begin(&admission, SECOND);
+    let mut acquisition = Box::pin(attempt.acquire_permit());
     assert!((&mut acquisition).now_or_never().is_none());
     tokio::time::advance(HOUR).await;
     drop(turns);

@@ -8,7 +8,6 @@ use etcd_client::{
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse, WatchFilterType, WatchOptions, WatchStream,
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::{EtcdLocks, connection::EtcdConnection, held_error, session::EtcdSession};
 use crate::{
@@ -17,7 +16,7 @@ use crate::{
     clock::Moment,
     database::DatabaseId,
     error::Error,
-    lock::{LockRequest, LockServiceAdmin, Term, admission},
+    lock::{Attempt, LockRequest, LockServiceAdmin, RequestTimeout, Term},
     name::FenceName,
     token::LockOwner,
 };
@@ -55,6 +54,7 @@ impl EtcdLocks {
         &self,
         request: &LockRequest,
         session: &EtcdSession,
+        timeout: RequestTimeout,
     ) -> Result<(QueueKey, Option<QueueKey>), EtcdError> {
         let queue = self.queue_prefix(&request.fence);
         let key = format!("{queue}{:x}", session.lease).into_bytes();
@@ -68,7 +68,12 @@ impl EtcdLocks {
         let txn = Txn::new().when([is_free]).and_then([put()]);
         let written = self
             .client
-            .write_once(&request.fence, txn.or_else(otherwise), Priority::Acquisition)
+            .write_once(
+                &request.fence,
+                txn.or_else(otherwise),
+                Priority::Acquisition,
+                timeout,
+            )
             .await?;
         let holder = read_key(&written.answer);
         let key = QueueKey {
@@ -92,8 +97,9 @@ impl EtcdLocks {
         request: &LockRequest,
         holder: QueueKey,
         waiting: &QueueKey,
+        timeout: RequestTimeout,
     ) -> Result<Option<(QueueKey, EtcdSession)>, Error> {
-        let mut session = self.sessions.grant(request.ttl).await?;
+        let mut session = self.sessions.grant(request.ttl, timeout).await?;
         let (lease, ttl) = (session.lease, session.term.ttl);
         let renewal = self
             .sessions
@@ -104,9 +110,14 @@ impl EtcdLocks {
         let txn = Txn::new()
             .when([holder.exists(), holder.has_lease(holder.lease)])
             .and_then([attach, TxnOp::delete(waiting.key.clone(), None)]);
-        let is_attached = self.client.write(&request.fence, txn).await?.answer.succeeded();
+        let is_attached = self
+            .client
+            .write(&request.fence, txn, timeout)
+            .await?
+            .answer
+            .succeeded();
         session.term = Term::new(Moment::now(), ttl);
-        let is_alive = self.sessions.keep_alive(lease).await?;
+        let is_alive = self.sessions.keep_alive(lease, timeout).await?;
         renew_on_drop.disarm();
         Ok((is_attached && is_alive).then_some((QueueKey { lease, ..holder }, session)))
     }
@@ -123,30 +134,32 @@ impl EtcdLocks {
         session: &mut EtcdSession,
         key: &QueueKey,
         give_up: Moment,
+        attempt: &Attempt,
     ) -> Result<bool, Error> {
+        let timeout = attempt.request_timeout;
         let mut watched: Option<(Vec<u8>, WatchStream)> = None;
         let long_wait = Moment::now() + LONG_WAIT;
         let mut short_session = None;
         let mut leave = self.leave_on_drop(&request.fence, key, *session, None);
         loop {
-            admission::take_turn().await?;
-            if !self.sessions.refresh(session).await? {
+            attempt.acquire_permit().await?;
+            if !self.sessions.refresh(session, timeout).await? {
                 return Ok(false);
             }
             if let Some(short) = &mut short_session
-                && !self.sessions.refresh(short).await?
+                && !self.sessions.refresh(short, timeout).await?
             {
                 return Ok(false);
             }
             if short_session.is_none() && session.term.ttl > WAITING_TTL && long_wait.has_passed() {
-                short_session = self.attach_to_short_session(&request.fence, key).await?;
+                short_session = self.attach_to_short_session(&request.fence, key, timeout).await?;
                 if short_session.is_none() {
                     return Ok(false);
                 }
                 leave.disarm();
                 leave = self.leave_on_drop(&request.fence, key, *session, short_session);
             }
-            let (exists, previous) = self.read_position(&request.fence, key).await?;
+            let (exists, previous) = self.read_position(&request.fence, key, timeout).await?;
             if !exists {
                 return Ok(false);
             }
@@ -156,7 +169,7 @@ impl EtcdLocks {
                     return Ok(true);
                 };
                 let attach = key.attach(short.lease, key.lease);
-                let answer = self.client.write(&request.fence, attach).await?.answer;
+                let answer = self.client.write(&request.fence, attach, timeout).await?.answer;
                 // If the transaction was retried, its first attempt may already have attached the key.
                 let is_attached =
                     answer.succeeded() || read_key(&answer).is_some_and(|found| found.lease == key.lease);
@@ -167,9 +180,10 @@ impl EtcdLocks {
                 return Ok(is_attached);
             };
             if give_up.has_passed() {
-                self.leave(&request.fence, key, *session, short_session).await?;
+                self.leave(&request.fence, key, *session, short_session, timeout)
+                    .await?;
                 leave.disarm();
-                let status = self.status(&request.fence).await?;
+                let status = self.status(&request.fence, timeout).await?;
                 return Err(held_error(request, status.holder));
             }
             match &mut watched {
@@ -180,14 +194,14 @@ impl EtcdLocks {
                         Some(short) => until_shared_poll(short.term),
                     };
                     let pause = give_up.remaining().min(pause);
-                    admission::give_up_turn();
-                    if timeout(pause, until_deleted(events)).await.is_ok() {
+                    attempt.release_permit();
+                    if tokio::time::timeout(pause, until_deleted(events)).await.is_ok() {
                         watched = None;
                     }
                 }
                 // Start the watch, and then read the queue again, because the previous key may have been
                 // deleted before the watch began.
-                _ => watched = Some((previous.key.clone(), self.watch(&previous.key).await?)),
+                _ => watched = Some((previous.key.clone(), self.watch(&previous.key, timeout).await?)),
             }
         }
     }
@@ -199,16 +213,22 @@ impl EtcdLocks {
         key: &QueueKey,
         session: EtcdSession,
         short_session: Option<EtcdSession>,
+        timeout: RequestTimeout,
     ) -> Result<(), Error> {
         let txn = key.delete_if_attached(short_session.unwrap_or(session).lease);
-        let is_deleted = self.client.write_departure(fence, txn).await?.answer.succeeded();
+        let is_deleted = self
+            .client
+            .write_departure(fence, txn, timeout)
+            .await?
+            .answer
+            .succeeded();
         for session in short_session.into_iter().chain([session]) {
             if is_deleted {
                 self.sessions.keep(session);
             } else {
                 // Do not reuse the session. The key may have moved to the other session. Or it was adopted,
                 // and still has the name that this session would give to its next key.
-                self.sessions.revoke(session.lease).await?;
+                self.sessions.revoke(session.lease, timeout).await?;
             }
         }
         Ok(())
@@ -224,7 +244,7 @@ impl EtcdLocks {
     ) -> UndoGuard<impl Future<Output = ()> + Send + use<>> {
         let (locks, fence, key) = (self.clone(), fence.clone(), key.clone());
         UndoGuard::new(async move {
-            let leave = || locks.leave(&fence, &key, session, short_session);
+            let leave = || locks.leave(&fence, &key, session, short_session, RequestTimeout::DEFAULT);
             background_release::retry_until(&fence, Moment::now() + session.term.ttl, leave).await;
         })
     }
@@ -234,13 +254,14 @@ impl EtcdLocks {
         &self,
         fence: &FenceName,
         key: &QueueKey,
+        timeout: RequestTimeout,
     ) -> Result<(bool, Option<QueueKey>), Error> {
         let earlier = sorted(SortOrder::Descend).with_max_create_revision(key.create_revision - 1);
         let gets = [
             (key.key.clone(), Some(GetOptions::new().with_keys_only())),
             (self.queue_prefix(fence).into_bytes(), Some(earlier)),
         ];
-        let [own, mut earlier] = self.reads.read(gets, Priority::Acquisition).await?;
+        let [own, mut earlier] = self.reads.read(gets, Priority::Acquisition, timeout).await?;
         let exists = own
             .kvs()
             .iter()
@@ -254,14 +275,20 @@ impl EtcdLocks {
         &self,
         fence: &FenceName,
         key: &QueueKey,
+        timeout: RequestTimeout,
     ) -> Result<Option<EtcdSession>, Error> {
-        let short = self.sessions.take(WAITING_TTL).await?;
+        let short = self.sessions.take(WAITING_TTL, timeout).await?;
         let revoke = self.revoke_on_drop(fence, &short);
         // Do not retry. A duplicate could arrive after the waiter has become the holder, and would move the
         // holder's key to this short session.
         let attached = self
             .client
-            .write_once(fence, key.attach(key.lease, short.lease), Priority::Acquisition)
+            .write_once(
+                fence,
+                key.attach(key.lease, short.lease),
+                Priority::Acquisition,
+                timeout,
+            )
             .await;
         if !attached.is_ok_and(|written| written.answer.succeeded()) {
             return Ok(None);
@@ -271,7 +298,7 @@ impl EtcdLocks {
     }
 
     /// Watches a key from now on. A watch from an earlier revision gets its events up to 100 ms late.
-    async fn watch(&self, key: &[u8]) -> Result<WatchStream, Error> {
+    async fn watch(&self, key: &[u8], timeout: RequestTimeout) -> Result<WatchStream, Error> {
         let begin = async |etcd: Arc<EtcdConnection>| {
             let deletions = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
             let mut events = etcd.watch_client().watch(key, Some(deletions)).await?;
@@ -280,7 +307,7 @@ impl EtcdLocks {
                 answer => Err(EtcdError::WatchError(format!("{answer:?}"))),
             }
         };
-        self.client.send(begin).await
+        self.client.send(timeout, begin).await
     }
 }
 

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     batches::{Batches, Priority},
     error::Error,
+    lock::RequestTimeout,
 };
 
 /// How long a batch holds up the next one. A slow member therefore delays a read by only one round trip.
@@ -53,9 +54,10 @@ impl BatchedReads {
         &self,
         gets: [Get; N],
         priority: Priority,
+        timeout: RequestTimeout,
     ) -> Result<[GetResponse; N], Error> {
         self.client
-            .repeat(|| async {
+            .repeat(timeout, || async {
                 let responses = self.read_once(gets.to_vec(), priority).await?;
                 let incomplete = |_| io::Error::other("a read got an incomplete response").into();
                 responses.try_into().map_err(incomplete)

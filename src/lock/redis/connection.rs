@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     lock::{
+        RequestTimeout,
         certificates::{Certificates, with_certificate_problem},
         last_failure::LastFailure,
         shared_connection::{Connect, OpenConnection, SharedConnection},
@@ -54,8 +55,8 @@ impl RedisConnection {
     }
 
     /// Returns the open connection, or opens one.
-    pub(super) async fn open(&self) -> RedisResult<Arc<OpenRedis>> {
-        in_time(self.shared.open()).await?
+    pub(super) async fn open(&self, timeout: RequestTimeout) -> RedisResult<Arc<OpenRedis>> {
+        in_time(timeout, self.shared.open()).await?
     }
 
     /// Runs a script on `key`. The script must be safe to repeat. If the connection breaks or goes silent,
@@ -67,6 +68,7 @@ impl RedisConnection {
         &self,
         key: &str,
         script: &ScriptInvocation<'_>,
+        timeout: RequestTimeout,
     ) -> RedisResult<T> {
         let attempt = || async { self.run_once(&*self.shared.open().await?, key, script).await };
         let attempts = async {
@@ -79,7 +81,7 @@ impl RedisConnection {
             }
             attempt().await
         };
-        in_time(attempts).await?
+        in_time(timeout, attempts).await?
     }
 
     /// Runs a script on `key` once, without a timeout.

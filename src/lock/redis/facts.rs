@@ -6,14 +6,17 @@ use redis::{RedisResult, cmd};
 use time::OffsetDateTime;
 
 use super::{connection::RedisConnection, connector::hello};
-use crate::{clock::Moment, lock::Facts};
+use crate::{
+    clock::Moment,
+    lock::{Facts, RequestTimeout},
+};
 
 /// Fields of `INFO` that `fencegate doctor` judges.
 const INFO_FIELDS: [&str; 4] = ["aof_enabled", "maxmemory", "maxmemory_policy", "connected_slaves"];
 
 /// Reads what the user may read: the usual rule `-@dangerous` forbids `INFO` and `CONFIG`.
 pub(super) async fn read(connection: &RedisConnection) -> RedisResult<Facts> {
-    let redis = &mut connection.open().await?.client.clone();
+    let redis = &mut connection.open(RequestTimeout::DEFAULT).await?.client.clone();
     let mut hello = hello(redis).await?;
     let mut facts = Facts {
         version: hello.remove("version"),

@@ -40,7 +40,8 @@ use self::{
     release_subscription::ReleaseSubscription,
 };
 use super::{
-    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term, admission,
+    Attempt, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, RequestTimeout,
+    Server, Term,
     certificates::{Certificates, with_certificate_problem},
     first_success::first_success,
     keep_lock_of_other_database,
@@ -145,11 +146,12 @@ impl RedisLocks {
         &self,
         request: &LockRequest,
         give_up: Moment,
+        timeout: RequestTimeout,
     ) -> Result<LockAnswer, Error> {
         let mut pauses = Backoff::new(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE);
         let mut pause = Duration::ZERO;
         loop {
-            let answer = self.send_request(request).await;
+            let answer = self.send_request(request, timeout).await;
             let is_temporary = match &answer {
                 Ok(_) => false,
                 // The connection was replaced, so retry. That can also happen on a healthy server: when a
@@ -170,8 +172,8 @@ impl RedisLocks {
         }
     }
 
-    async fn send_request(&self, request: &LockRequest) -> RedisResult<LockAnswer> {
-        let connection = self.connection.open().await?;
+    async fn send_request(&self, request: &LockRequest, timeout: RequestTimeout) -> RedisResult<LockAnswer> {
+        let connection = self.connection.open(timeout).await?;
         // Identifies this attempt, so that its late release does not end a later attempt of the same owner.
         let attempt = attempt_prefix(request, Uuid::new_v4());
         let no_attempt = attempt_prefix(request, Uuid::nil());
@@ -192,7 +194,7 @@ impl RedisLocks {
         let release_on_drop: ReleaseOnDrop = background_release::UndoGuard::new(Box::pin(release));
         let key = self.key(&request.fence);
         let answer: RedisResult<(bool, i64, u64)> =
-            in_time(self.connection.run_once(&connection, &key, &script)).await?;
+            in_time(timeout, self.connection.run_once(&connection, &key, &script)).await?;
         let is_certainly_not_acquired = match &answer {
             Ok((is_acquired, ..)) => !is_acquired,
             Err(error) => matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension),
@@ -231,14 +233,18 @@ impl RedisLocks {
         if !matches!(released, Ok(Ok(()))) {
             let key = self.key(&fence);
             tokio::time::sleep(LATE_REQUEST_PAUSE).await;
-            background_release::retry_until(&fence, expiry, || self.connection.run::<()>(&key, &script))
-                .await;
+            let release = || self.connection.run::<()>(&key, &script, RequestTimeout::DEFAULT);
+            background_release::retry_until(&fence, expiry, release).await;
         }
     }
 
     /// Returns the lock of a fence, if there is one.
-    pub(super) async fn stored_lock(&self, fence: &FenceName) -> Result<Option<StoredLock>, Error> {
-        let (value, expires_in_ms): (Option<Vec<u8>>, i64) = self.run("status", fence, "").await?;
+    pub(super) async fn stored_lock(
+        &self,
+        fence: &FenceName,
+        timeout: RequestTimeout,
+    ) -> Result<Option<StoredLock>, Error> {
+        let (value, expires_in_ms): (Option<Vec<u8>>, i64) = self.run("status", fence, "", timeout).await?;
         let Some(value) = value else { return Ok(None) };
         let value = String::from_utf8_lossy(&value);
         let fields: Vec<_> = value.splitn(5, ':').collect();
@@ -263,10 +269,11 @@ impl RedisLocks {
         operation: &str,
         fence: &FenceName,
         beginning: &str,
+        timeout: RequestTimeout,
     ) -> Result<T, Error> {
         let script = self.script(operation, fence, beginning);
         self.connection
-            .run(&self.key(fence), &script)
+            .run(&self.key(fence), &script, timeout)
             .await
             .map_err(|error| self.unavailable(&error))
     }
@@ -338,8 +345,8 @@ fn from_pttl(ms: i64) -> Option<Duration> {
 }
 
 /// Returns [`Error::Held`], with the lock's current holder if it can be read.
-async fn held_error(service: &dyn LockService, fence: &FenceName) -> Error {
-    let status = service.status(fence).await.unwrap_or_default();
+async fn held_error(service: &dyn LockService, fence: &FenceName, timeout: RequestTimeout) -> Error {
+    let status = service.status(fence, timeout).await.unwrap_or_default();
     Error::Held {
         fence: fence.clone(),
         holder: status.holder.map(Box::new),
@@ -352,12 +359,15 @@ impl LockService for RedisLocks {
         "redis"
     }
 
-    async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
+    async fn acquire(&self, request: &LockRequest, attempt: &Attempt) -> Result<Lock, Error> {
         let subscription = OnceLock::new();
-        let attempt = || async {
-            admission::take_turn().await?;
+        let timeout = attempt.request_timeout;
+        let try_acquire = || async {
+            attempt.acquire_permit().await?;
             let sent = Moment::now();
-            let answer = self.try_acquire(request, sent + FAILOVER_TIMEOUT).await?;
+            let answer = self
+                .try_acquire(request, sent + FAILOVER_TIMEOUT, timeout)
+                .await?;
             if let Some(release_on_drop) = answer.acquired {
                 release_on_drop.disarm();
                 let term = Term::new(sent, request.ttl);
@@ -371,21 +381,32 @@ impl LockService for RedisLocks {
             }
             Ok(None)
         };
-        match request.poll.until_acquired(request.wait, attempt).await? {
+        let acquired = request.poll.until_acquired(request.wait, attempt, try_acquire);
+        match acquired.await? {
             Some(lock) => Ok(lock),
-            None => Err(held_error(self, &request.fence).await),
+            None => Err(held_error(self, &request.fence, timeout).await),
         }
     }
 
-    async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
+    async fn renew(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<Term, Error> {
         let sent = Moment::now();
-        let ttl_ms: Option<u64> = self.run("renew", fence, &owner_prefix(owner)).await?;
+        let ttl_ms: Option<u64> = self.run("renew", fence, &owner_prefix(owner), timeout).await?;
         let ttl = ttl_ms.map(Duration::from_millis).ok_or(Error::LeaseLost)?;
         Ok(Term::new(sent, ttl))
     }
 
-    async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
-        let released: Option<bool> = self.run("release", fence, &owner_prefix(owner)).await?;
+    async fn release(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<bool, Error> {
+        let released: Option<bool> = self.run("release", fence, &owner_prefix(owner), timeout).await?;
         Ok(released == Some(true))
     }
 
@@ -394,13 +415,15 @@ impl LockService for RedisLocks {
     async fn probe(&self, fence: &FenceName) -> bool {
         // Keys that differ only in these last digits fall into different quarters of the hash slots.
         let digits = if self.connection.is_sharded() { 0..4 } else { 0..1 };
-        let probes =
-            digits.map(|digit| async move { self.status(&format!("{fence}{digit}").parse()?).await });
+        let probes = digits.map(|digit| async move {
+            self.status(&format!("{fence}{digit}").parse()?, RequestTimeout::DEFAULT)
+                .await
+        });
         first_success(probes.collect(), Duration::ZERO).await.is_ok()
     }
 
-    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
-        self.run("release", &request.fence, &request_prefix(request))
+    async fn abandon(&self, request: &LockRequest, timeout: RequestTimeout) -> Result<(), Error> {
+        self.run("release", &request.fence, &request_prefix(request), timeout)
             .await
     }
 }
@@ -416,7 +439,7 @@ impl LockServiceAdmin for RedisLocks {
                 self.connection.certificates.clone(),
             );
             let address = &connection.server.address;
-            let facts = in_time(facts::read(&connection)).await;
+            let facts = in_time(RequestTimeout::DEFAULT, facts::read(&connection)).await;
             let facts = facts.unwrap_or_else(|timeout| Err(timeout.into()));
             Server::new(address, facts.map_err(|error| unavailable(&connection, &error)))
         }))
@@ -428,26 +451,26 @@ impl LockServiceAdmin for RedisLocks {
     }
 
     async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {
-        match self.stored_lock(fence).await? {
+        match self.stored_lock(fence, RequestTimeout::DEFAULT).await? {
             None => Ok(()),
             Some(lock) if lock.holder.is_external => Err(Error::ExternalLock(fence.clone())),
             Some(lock) if lock.database.differs_from(database) => {
                 keep_lock_of_other_database(fence, &lock.holder.label)
             }
             Some(lock) => {
-                self.run("release", fence, &format!("{VALUE_PREFIX}{}:", lock.id))
-                    .await
+                let prefix = format!("{VALUE_PREFIX}{}:", lock.id);
+                self.run("release", fence, &prefix, RequestTimeout::DEFAULT).await
             }
         }
     }
 
     async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
-        let lock = self.stored_lock(fence).await?;
+        let lock = self.stored_lock(fence, RequestTimeout::DEFAULT).await?;
         Ok(lock.map(|lock| lock.database).unwrap_or_default())
     }
 
-    async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
-        let holder = self.stored_lock(fence).await?.map(|lock| lock.holder);
+    async fn status(&self, fence: &FenceName, timeout: RequestTimeout) -> Result<LockStatus, Error> {
+        let holder = self.stored_lock(fence, timeout).await?.map(|lock| lock.holder);
         Ok(LockStatus {
             holder,
             waiting: None,

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::{connection::RedisConnection, finish_in_background};
-use crate::lock::{Poll, slow_servers::in_time};
+use crate::lock::{Poll, RequestTimeout, slow_servers::in_time};
 
 /// Subscription to the releases of a lock, until it is dropped or the connection is replaced.
 pub(in crate::lock) struct ReleaseSubscription {
@@ -19,8 +19,8 @@ impl ReleaseSubscription {
         connection.waiters.insert(&key, poll);
         let (server, channel) = (connection.clone(), key.clone());
         finish_in_background(async move {
-            if let Ok(open) = server.open().await {
-                let _ = in_time(open.client.clone().subscribe(channel)).await;
+            if let Ok(open) = server.open(RequestTimeout::DEFAULT).await {
+                let _ = in_time(RequestTimeout::DEFAULT, open.client.clone().subscribe(channel)).await;
             }
         });
         Self { connection, key }
@@ -32,8 +32,8 @@ impl Drop for ReleaseSubscription {
         self.connection.waiters.remove(&self.key);
         let (server, channel) = (self.connection.clone(), std::mem::take(&mut self.key));
         finish_in_background(async move {
-            if let Ok(open) = server.open().await {
-                let _ = in_time(open.client.clone().unsubscribe(channel)).await;
+            if let Ok(open) = server.open(RequestTimeout::DEFAULT).await {
+                let _ = in_time(RequestTimeout::DEFAULT, open.client.clone().unsubscribe(channel)).await;
             }
         });
     }

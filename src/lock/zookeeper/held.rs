@@ -17,7 +17,7 @@ use super::{
 use crate::{
     background_release,
     clock::Moment,
-    lock::{Lock, Term, slow_servers::in_time},
+    lock::{Lock, RequestTimeout, Term, slow_servers::in_time},
     name::FenceName,
     token::LockOwner,
 };
@@ -88,7 +88,8 @@ impl HeldLocks {
             tokio::time::sleep(remaining.min(check_pause)).await;
             if remaining > check_pause {
                 // A slow response must not delay the deletion.
-                let check = tokio::time::timeout(remaining - check_pause, session.read(path.clone()));
+                let read = session.read(path.clone(), RequestTimeout::DEFAULT);
+                let check = tokio::time::timeout(remaining - check_pause, read);
                 if let Ok(Ok(None)) = check.await {
                     return self.remove(&key, &path);
                 }
@@ -110,7 +111,7 @@ impl HeldLocks {
     /// Remembers the new znode of an adoption that got no response, if ZooKeeper has executed it.
     pub(super) async fn insert_if_adopted(self, key: LockKey, session: Session, path: String, lock: Lock) {
         let read = || async {
-            match session.read(path.clone()).await {
+            match session.read(path.clone(), RequestTimeout::DEFAULT).await {
                 Err(_) if session.is_over() => Ok(None),
                 read => read,
             }
@@ -152,12 +153,13 @@ impl HeldLock {
         self.lock.lock().term.deadline
     }
 
-    pub(super) async fn confirm(&self, proof: Proof) -> Confirmation {
+    pub(super) async fn confirm(&self, proof: Proof, timeout: RequestTimeout) -> Confirmation {
         match proof {
-            Proof::NewRead => overlapping_reads::confirm(&self.session, &self.path).await,
+            Proof::NewRead => overlapping_reads::confirm(&self.session, &self.path, timeout).await,
             Proof::NextResponse => {
                 let ttl = self.lock.lock().term.ttl;
-                let response = in_time(self.reads.next(&self.session, &self.path, ttl)).await;
+                let response =
+                    in_time(timeout, self.reads.next(&self.session, &self.path, ttl, timeout)).await;
                 response.unwrap_or(Err(ZkError::Timeout))
             }
         }

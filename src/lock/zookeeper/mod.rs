@@ -58,8 +58,8 @@ use self::{
     tls::ZookeeperTls,
 };
 use super::{
-    Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Poll, Server, Term,
-    admission, keep_lock_of_other_database, slow_servers::in_time,
+    Attempt, Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Poll,
+    RequestTimeout, Server, Term, keep_lock_of_other_database, slow_servers::in_time,
 };
 use crate::{
     background_release, clock::Moment, database::DatabaseId, error::Error, lock::service_url::host_and_port,
@@ -104,12 +104,14 @@ impl ZookeeperLocks {
         session: &Session,
         request: &LockRequest,
         give_up: Moment,
+        attempt: &Attempt,
     ) -> Result<Result<Lock, Error>, ZkError> {
+        let timeout = attempt.request_timeout;
         let queue = &self.connector.address.queue_path(&request.fence);
         if request.wait.is_zero()
-            && let Some((holder, _)) = session.unless_stalled(session.holder(queue)).await?
+            && let Some((holder, _)) = session.unless_stalled(session.holder(queue, timeout)).await?
         {
-            return self.adopt_or_refuse(session, request, &holder).await;
+            return self.adopt_or_refuse(session, request, &holder, timeout).await;
         }
         let name_prefix = new_name_prefix();
         let path_prefix = format!("{queue}/{name_prefix}");
@@ -123,7 +125,10 @@ impl ZookeeperLocks {
         let mut sent = Moment::now();
         // Pipeline both requests. The server handles them in this order, so the listed queue contains the new
         // znode.
-        let joined = join(session.create(&path_prefix, &data), session.queue(queue));
+        let joined = join(
+            session.create(&path_prefix, &data, timeout),
+            session.queue(queue, timeout),
+        );
         let (created, names) = session.unless_stalled(joined.map(Ok)).await?;
         // No znode was created. The cleanup would also be denied access, and would retry for ever.
         if created == Err(ZkError::NoAuth) {
@@ -134,7 +139,7 @@ impl ZookeeperLocks {
             delete_on_drop.disarm();
             let prefix = &self.connector.address.prefix;
             session
-                .unless_stalled(session.create_queue(prefix, queue))
+                .unless_stalled(session.create_queue(prefix, queue, timeout))
                 .await?;
             return Err(ZkError::NoNode);
         }
@@ -149,7 +154,10 @@ impl ZookeeperLocks {
             let path = format!("{queue}/{}", names[place]);
             if place == 0 && is_session_confirmed {
                 if number.is_none() {
-                    number = session.read(path.clone()).await?.map(|znode| znode.number());
+                    number = session
+                        .read(path.clone(), timeout)
+                        .await?
+                        .map(|znode| znode.number());
                 }
                 let term = Term::new(sent, self.granted_ttl(request.ttl, session));
                 let lock = Lock { number, term };
@@ -161,38 +169,45 @@ impl ZookeeperLocks {
             if place == 0 {
                 // The znode is first, but only a stand-in has confirmed that. A renewal adopts the znode into
                 // the stand-in.
-                return match Box::pin(self.renew_lock(&request.fence, &request.owner, Proof::NewRead)).await {
+                let renewal =
+                    Box::pin(self.renew_lock(&request.fence, &request.owner, Proof::NewRead, timeout));
+                return match renewal.await {
                     Err(Error::LeaseLost) => Err(ZkError::NoNode),
                     renewed => Ok(renewed.inspect(|_| delete_on_drop.disarm())),
                 };
             }
             let first = &format!("{queue}/{}", names[0]);
-            let read_first = |via: Session| async move { via.read(first.clone()).await };
+            let read_first = |via: Session| async move { via.read(first.clone(), timeout).await };
             if let Some(holder) = session.with_failover(read_first).await?
                 && (give_up.has_passed() || holder.data_of(&request.owner).is_some())
             {
                 // Delete the znode now. If that were left to the background, the caller's next attempt would
                 // queue behind it.
-                if self.delete(session, &path).await.is_ok() {
+                if self.delete(session, &path, timeout).await.is_ok() {
                     delete_on_drop.disarm();
                 }
-                return self.adopt_or_refuse(session, request, &holder).await;
+                return self.adopt_or_refuse(session, request, &holder, timeout).await;
             }
             let predecessor = &format!("{queue}/{}", names[place - 1]);
-            let wait =
-                |via: Session| async move { via.wait_until_deleted(predecessor, give_up.remaining()).await };
+            let wait = |via: Session| async move {
+                via.wait_until_deleted(predecessor, give_up.remaining(), attempt)
+                    .await
+            };
             // Also stop waiting if this session expires. That deletes the waiter's own znode, which a watch
             // in a stand-in would not notice.
             tokio::select! {
                 waited = session.with_failover(wait) => waited?,
                 () = session.ended() => return Err(ZkError::SessionExpired),
             }
-            if let Err(overloaded) = admission::take_turn().await {
+            if let Err(overloaded) = attempt.acquire_permit().await {
                 return Ok(Err(overloaded));
             }
             sent = Moment::now();
-            let list =
-                |via: Session| async move { via.queue(queue).await.map(|names| (names, via.is(session))) };
+            let list = |via: Session| async move {
+                via.queue(queue, timeout)
+                    .await
+                    .map(|names| (names, via.is(session)))
+            };
             (names, is_session_confirmed) = session.with_failover(list).await?;
         }
     }
@@ -217,11 +232,12 @@ impl ZookeeperLocks {
         session: &Session,
         request: &LockRequest,
         holder: &Contender,
+        timeout: RequestTimeout,
     ) -> Result<Result<Lock, Error>, ZkError> {
         let fence = request.fence.clone();
         if let Some(data) = holder.data_of(&request.owner) {
             return self
-                .adopt(session, (fence, request.owner), holder, data)
+                .adopt(session, (fence, request.owner), holder, data, timeout)
                 .await
                 .map(Ok);
         }
@@ -237,6 +253,7 @@ impl ZookeeperLocks {
         key: LockKey,
         holder: &Contender,
         data: &ZnodeData,
+        timeout: RequestTimeout,
     ) -> Result<Lock, ZkError> {
         let sent = Moment::now();
         let number = Some(holder.number());
@@ -247,7 +264,7 @@ impl ZookeeperLocks {
             ..data.clone()
         };
         let lock = Lock { number, term };
-        let response = session.replace(&holder.path, &path, &data)?;
+        let response = session.replace(&holder.path, &path, &data, timeout)?;
         // The new znode must also expire if the response is lost, or the caller goes away.
         let check = self
             .held
@@ -276,108 +293,133 @@ impl ZookeeperLocks {
     }
 
     /// Returns the holder of a lock, and the number of waiting clients.
-    async fn holder(&self, fence: &FenceName) -> Result<Option<(Contender, usize)>, Error> {
+    async fn holder(
+        &self,
+        fence: &FenceName,
+        timeout: RequestTimeout,
+    ) -> Result<Option<(Contender, usize)>, Error> {
         let queue = &self.connector.address.queue_path(fence);
-        let read = |via: Session| async move { via.holder(queue).await };
-        let session = self.sessions.for_status().await?;
+        let read = |via: Session| async move { via.holder(queue, timeout).await };
+        let session = self.sessions.for_status(timeout).await?;
         let login = session.login();
         let holder = match session.with_failover(read).await {
-            Err(_) if session.is_over() => read(self.sessions.for_status().await?).await,
-            Err(ZkError::NoAuth) if self.sessions.log_in_again(&session, &login).await => read(session).await,
+            Err(_) if session.is_over() => read(self.sessions.for_status(timeout).await?).await,
+            Err(ZkError::NoAuth) if self.sessions.log_in_again(&session, &login, timeout).await => {
+                read(session).await
+            }
             holder => holder,
         };
-        holder.map_err(|error| self.sessions.error(error))
+        holder.map_err(|error| self.sessions.error(error, timeout))
     }
 
     /// Renews a lock, and adopts it unless its znode is in a working session of this process.
-    async fn renew_lock(&self, fence: &FenceName, owner: &LockOwner, proof: Proof) -> Result<Lock, Error> {
+    async fn renew_lock(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        proof: Proof,
+        timeout: RequestTimeout,
+    ) -> Result<Lock, Error> {
         let key = (fence.clone(), *owner);
         let mut attempts = 0;
         loop {
             attempts += 1;
-            if let Some(lock) = self.renew_held(&key, proof).await? {
+            if let Some(lock) = self.renew_held(&key, proof, timeout).await? {
                 return Ok(lock);
             }
-            let (holder, _) = self.holder(fence).await?.ok_or(Error::LeaseLost)?;
+            let (holder, _) = self.holder(fence, timeout).await?.ok_or(Error::LeaseLost)?;
             let data = holder.data_of(owner).ok_or(Error::LeaseLost)?;
             let queue = self.connector.address.queue_path(fence);
-            let session = self.sessions.for_lock(&queue, data.ttl()).await?;
+            let session = self.sessions.for_lock(&queue, data.ttl(), timeout).await?;
             let login = session.login();
-            match self.adopt(&session, key.clone(), &holder, data).await {
+            match self.adopt(&session, key.clone(), &holder, data, timeout).await {
                 Ok(lock) => return Ok(lock),
                 // Another renewal has adopted the lock first, or the lock has ended.
                 Err(ZkError::NoNode) => {}
                 Err(error) if error == STALLED => {}
                 Err(ZkError::NoAuth)
-                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session, &login).await => {}
-                Err(error) => return Err(self.sessions.error(error)),
+                    if attempts < MIN_ATTEMPTS
+                        && self.sessions.log_in_again(&session, &login, timeout).await => {}
+                Err(error) => return Err(self.sessions.error(error, timeout)),
             }
         }
     }
 
     /// Renews a lock whose znode is in a session of this process. Returns `None` if there is no such znode,
     /// or if a stand-in has to adopt it.
-    async fn renew_held(&self, key: &LockKey, proof: Proof) -> Result<Option<Lock>, Error> {
+    async fn renew_held(
+        &self,
+        key: &LockKey,
+        proof: Proof,
+        timeout: RequestTimeout,
+    ) -> Result<Option<Lock>, Error> {
         let Some(held) = self.held.get(key) else {
             return Ok(None);
         };
-        match held.confirm(proof).await {
+        match held.confirm(proof, timeout).await {
             Ok(Some(sent)) => match held.extend(sent) {
                 Some(lock) => return Ok(Some(lock)),
                 // The znode has expired. Another process may have adopted the lock since the read, though.
-                None => self.delete_held(&held).await.map(drop)?,
+                None => self.delete_held(&held, timeout).await.map(drop)?,
             },
             Err(error) if error == STALLED => {
                 if held.deadline().has_passed() {
-                    self.delete_held(&held).await?;
+                    self.delete_held(&held, timeout).await?;
                 }
             }
-            Err(error) if !held.session.is_over() => return Err(self.sessions.error(error)),
+            Err(error) if !held.session.is_over() => return Err(self.sessions.error(error, timeout)),
             Ok(None) | Err(_) => self.held.forget(&held),
         }
         Ok(None)
     }
 
     /// Deletes a znode through a session or its stand-in. Returns `false` if it did not exist any more.
-    async fn delete(&self, session: &Session, path: &str) -> Result<bool, Error> {
+    async fn delete(&self, session: &Session, path: &str, timeout: RequestTimeout) -> Result<bool, Error> {
         match session
-            .with_failover(|via| async move { via.delete(path).await })
+            .with_failover(|via| async move { via.delete(path, timeout).await })
             .await
         {
             Err(_) if session.is_over() => Ok(false),
-            deleted => deleted.map_err(|error| self.sessions.error(error)),
+            deleted => deleted.map_err(|error| self.sessions.error(error, timeout)),
         }
     }
 
     /// Deletes a znode of this process. Returns `false` if it did not exist any more.
-    async fn delete_held(&self, held: &HeldLock) -> Result<bool, Error> {
-        let was_held = self.delete(&held.session, &held.path).await?;
+    async fn delete_held(&self, held: &HeldLock, timeout: RequestTimeout) -> Result<bool, Error> {
+        let was_held = self.delete(&held.session, &held.path, timeout).await?;
         self.held.forget(held);
         Ok(was_held)
     }
 
     /// Joins the queue of a lock, and joins it again if the request loses its znode.
-    async fn queue_up_with_retries(&self, request: &LockRequest, give_up: Moment) -> Result<Lock, Error> {
+    async fn queue_up_with_retries(
+        &self,
+        request: &LockRequest,
+        give_up: Moment,
+        attempt: &Attempt,
+    ) -> Result<Lock, Error> {
+        let timeout = attempt.request_timeout;
         let queue = self.connector.address.queue_path(&request.fence);
         let mut attempts = 0;
         let mut pauses = Poll::pauses();
         loop {
             if attempts >= MIN_ATTEMPTS {
-                request.poll.pause(pauses.next_pause()).await;
+                request.poll.pause(pauses.next_pause(), attempt).await;
             }
             attempts += 1;
-            admission::take_turn().await?;
-            let session = self.sessions.for_lock(&queue, request.ttl).await?;
+            attempt.acquire_permit().await?;
+            let session = self.sessions.for_lock(&queue, request.ttl, timeout).await?;
             let login = session.login();
-            match self.queue_up(&session, request, give_up).await {
+            match self.queue_up(&session, request, give_up, attempt).await {
                 Err(error) if error == STALLED => attempts -= 1,
                 // The queue did not exist yet, or the request lost its znode.
                 Err(error)
                     if (error == ZkError::NoNode || session.is_over())
                         && (attempts < MIN_ATTEMPTS || !give_up.has_passed()) => {}
                 Err(ZkError::NoAuth)
-                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session, &login).await => {}
-                answer => return answer.unwrap_or_else(|error| Err(self.sessions.error(error))),
+                    if attempts < MIN_ATTEMPTS
+                        && self.sessions.log_in_again(&session, &login, timeout).await => {}
+                answer => return answer.unwrap_or_else(|error| Err(self.sessions.error(error, timeout))),
             }
         }
     }
@@ -387,13 +429,14 @@ impl ZookeeperLocks {
     async fn delete_holder(
         &self,
         fence: &FenceName,
+        timeout: RequestTimeout,
         matches: impl Fn(&Contender) -> bool,
     ) -> Result<bool, Error> {
-        while let Some((holder, _)) = self.holder(fence).await?
+        while let Some((holder, _)) = self.holder(fence, timeout).await?
             && matches(&holder)
         {
             if self
-                .delete(&self.sessions.for_status().await?, &holder.path)
+                .delete(&self.sessions.for_status(timeout).await?, &holder.path, timeout)
                 .await?
             {
                 return Ok(true);
@@ -409,38 +452,57 @@ impl LockService for ZookeeperLocks {
         "zookeeper"
     }
 
-    async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
+    async fn acquire(&self, request: &LockRequest, attempt: &Attempt) -> Result<Lock, Error> {
         let give_up = Moment::now() + request.wait;
         let key = (request.fence.clone(), request.owner);
-        let lock = match self.renew_held(&key, Proof::NewRead).await? {
+        let timeout = attempt.request_timeout;
+        let lock = match self.renew_held(&key, Proof::NewRead, timeout).await? {
             Some(lock) => lock,
-            None => self.queue_up_with_retries(request, give_up).await?,
+            None => self.queue_up_with_retries(request, give_up, attempt).await?,
         };
         self.held.set_request(&key, request.id);
         Ok(lock)
     }
 
-    async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
-        Ok(self.renew_lock(fence, owner, Proof::NewRead).await?.term)
+    async fn renew(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<Term, Error> {
+        Ok(self.renew_lock(fence, owner, Proof::NewRead, timeout).await?.term)
     }
 
-    async fn keep_alive(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
-        Ok(self.renew_lock(fence, owner, Proof::NextResponse).await?.term)
+    async fn keep_alive(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<Term, Error> {
+        let renewal = self.renew_lock(fence, owner, Proof::NextResponse, timeout);
+        Ok(renewal.await?.term)
     }
 
-    async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
+    async fn release(
+        &self,
+        fence: &FenceName,
+        owner: &LockOwner,
+        timeout: RequestTimeout,
+    ) -> Result<bool, Error> {
         if let Some(held) = self.held.get(&(fence.clone(), *owner))
-            && self.delete_held(&held).await?
+            && self.delete_held(&held, timeout).await?
         {
             return Ok(true);
         }
-        self.delete_holder(fence, |holder| holder.data_of(owner).is_some())
+        self.delete_holder(fence, timeout, |holder| holder.data_of(owner).is_some())
             .await
     }
 
-    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+    async fn abandon(&self, request: &LockRequest, timeout: RequestTimeout) -> Result<(), Error> {
         match self.held.get(&(request.fence.clone(), request.owner)) {
-            Some(held) if held.request == Some(request.id) => self.delete_held(&held).await.map(drop),
+            Some(held) if held.request == Some(request.id) => {
+                self.delete_held(&held, timeout).await.map(drop)
+            }
             _ => Ok(()),
         }
     }
@@ -449,13 +511,18 @@ impl LockService for ZookeeperLocks {
     /// backlog.
     async fn probe(&self, _: &FenceName) -> bool {
         let sessions = self.sessions.all().await;
-        let sync = |via: Session| async move { via.sync().await };
+        let sync = |via: Session| async move { via.sync(RequestTimeout::DEFAULT).await };
         let results = join_all(sessions.iter().map(|session| session.with_failover(sync))).await;
         results.is_empty() || results.iter().any(Result::is_ok)
     }
 
-    async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {
-        let holder = self.holder(fence).await?;
+    async fn is_external_lock(
+        &self,
+        fence: &FenceName,
+        number: i64,
+        timeout: RequestTimeout,
+    ) -> Result<bool, Error> {
+        let holder = self.holder(fence, timeout).await?;
         Ok(holder.is_some_and(|(holder, _)| holder.number() == number && holder.data.is_none()))
     }
 }
@@ -464,7 +531,8 @@ impl LockService for ZookeeperLocks {
 impl LockServiceAdmin for ZookeeperLocks {
     async fn servers(&self) -> Vec<Server> {
         join_all(self.connector.address.servers.iter().map(async |address| {
-            let status = in_time(read_server_status(address, self.connector.tls.as_ref()))
+            let timeout = RequestTimeout::DEFAULT;
+            let status = in_time(timeout, read_server_status(address, self.connector.tls.as_ref()))
                 .await
                 .flatten();
             let unavailable = |error: io::Error| Error::LockServiceUnavailable {
@@ -473,7 +541,7 @@ impl LockServiceAdmin for ZookeeperLocks {
             };
             let mut facts = status.map_err(unavailable);
             if let Ok(facts) = &mut facts
-                && let Ok(Ok(longest)) = in_time(self.connector.longest_session(address)).await
+                && let Ok(Ok(longest)) = in_time(timeout, self.connector.longest_session(address)).await
             {
                 let longest = humantime::format_duration(longest).to_string();
                 facts.settings.insert(LONGEST_SESSION, longest);
@@ -488,7 +556,8 @@ impl LockServiceAdmin for ZookeeperLocks {
     }
 
     async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {
-        let Some((holder, _)) = self.holder(fence).await? else {
+        let timeout = RequestTimeout::DEFAULT;
+        let Some((holder, _)) = self.holder(fence, timeout).await? else {
             return Ok(());
         };
         match &holder.data {
@@ -498,18 +567,19 @@ impl LockServiceAdmin for ZookeeperLocks {
             }
             Some(_) => {
                 let is_same_lock = |current: &Contender| current.number() == holder.number();
-                self.delete_holder(fence, is_same_lock).await.map(drop)
+                self.delete_holder(fence, timeout, is_same_lock).await.map(drop)
             }
         }
     }
 
     async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
-        let data = self.holder(fence).await?.and_then(|(holder, _)| holder.data);
+        let holder = self.holder(fence, RequestTimeout::DEFAULT).await?;
+        let data = holder.and_then(|(holder, _)| holder.data);
         Ok(data.map(|data| data.database).unwrap_or_default())
     }
 
-    async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
-        let (holder, waiting) = self.holder(fence).await?.unzip();
+    async fn status(&self, fence: &FenceName, timeout: RequestTimeout) -> Result<LockStatus, Error> {
+        let (holder, waiting) = self.holder(fence, timeout).await?.unzip();
         Ok(LockStatus {
             holder: holder.map(|holder| self.describe(fence, &holder)),
             waiting: Some(waiting.unwrap_or(0) as u64),

@@ -16,7 +16,7 @@ use tokio::{sync::watch, time::timeout};
 use zookeeper_client::Error as ZkError;
 
 use super::session::Session;
-use crate::{clock::Moment, lock::with_request_timeout};
+use crate::{clock::Moment, lock::RequestTimeout};
 
 /// How many reads are sent in one TTL. Some clients give up on a renewal after a quarter of the TTL, and two
 /// reads fit into that time.
@@ -27,9 +27,11 @@ const MAX_INTERVAL: Duration = Duration::from_secs(4);
 /// The send time of a read that has found the znode, or `None` if the znode is gone.
 pub(super) type Confirmation = Result<Option<Moment>, ZkError>;
 
-pub(super) async fn confirm(session: &Session, path: &str) -> Confirmation {
+pub(super) async fn confirm(session: &Session, path: &str, timeout: RequestTimeout) -> Confirmation {
     let sent = Moment::now();
-    let znode = session.unless_stalled(session.read(path.to_owned())).await?;
+    let znode = session
+        .unless_stalled(session.read(path.to_owned(), timeout))
+        .await?;
     Ok(znode.map(|_| sent))
 }
 
@@ -40,10 +42,16 @@ pub(super) struct OverlappingReads(Mutex<Option<watch::Receiver<Confirmation>>>)
 impl OverlappingReads {
     /// While reads are on their way, returns the latest response that no renewal has used, or waits for one.
     /// Otherwise sends a new read.
-    pub(super) async fn next(&self, session: &Session, path: &str, ttl: Duration) -> Confirmation {
+    pub(super) async fn next(
+        &self,
+        session: &Session,
+        path: &str,
+        ttl: Duration,
+        timeout: RequestTimeout,
+    ) -> Confirmation {
         let mut responses = self.subscribe(session, path, ttl);
         if responses.changed().await.is_err() {
-            return confirm(session, path).await;
+            return confirm(session, path, timeout).await;
         }
         if let Some(unused) = &mut *self.0.lock() {
             unused.mark_unchanged();
@@ -58,9 +66,7 @@ impl OverlappingReads {
             let (sender, receiver) = watch::channel(Ok(None));
             let interval = (ttl / READS_PER_TTL).clamp(MIN_INTERVAL, MAX_INTERVAL);
             let reads = read_while_slow(session.clone(), path.to_owned(), interval, sender);
-            session
-                .runtime
-                .spawn(with_request_timeout(session.timeout(), reads));
+            session.runtime.spawn(reads);
             receiver
         };
         responses.get_or_insert_with(start).clone()
@@ -76,7 +82,7 @@ async fn read_while_slow(
 ) {
     let mut reads = FuturesOrdered::new();
     while !responses.is_closed() {
-        reads.push_back(confirm(&session, &path));
+        reads.push_back(confirm(&session, &path, RequestTimeout::new(session.timeout())));
         let publish = async {
             while let Some(response) = reads.next().await {
                 let is_last = !matches!(response, Ok(Some(_)));

@@ -28,7 +28,7 @@ use crate::{
     clock::Moment,
     database::DatabaseId,
     lock::{
-        LockRequest, admission,
+        Attempt, LockRequest, RequestTimeout,
         slow_servers::{find_faster_connection, in_time},
     },
     name::FenceName,
@@ -294,10 +294,11 @@ impl Session {
 
     /// Adds a login, and returns whether the session has it now. The session keeps its earlier login, and so
     /// the access to the znodes of its locks.
-    pub(super) async fn add_login(&self, login: Vec<u8>) -> bool {
+    pub(super) async fn add_login(&self, login: Vec<u8>, timeout: RequestTimeout) -> bool {
         let is_known = self.login.lock().as_ref() == Some(&login);
         if !is_known {
-            if self.request(|| self.client.auth("digest", &login)).await.is_err() {
+            let auth = || self.client.auth("digest", &login);
+            if self.request(timeout, auth).await.is_err() {
                 return false;
             }
             *self.login.lock() = Some(login);
@@ -306,26 +307,31 @@ impl Session {
     }
 
     /// Sends an idempotent request, and retries after disconnects until the caller's timeout.
-    async fn request<T, F>(&self, send: impl Fn() -> F) -> Result<T, ZkError>
+    async fn request<T, F>(&self, timeout: RequestTimeout, send: impl Fn() -> F) -> Result<T, ZkError>
     where
         F: Future<Output = Result<T, ZkError>>,
     {
-        in_time(until_answered(send))
+        in_time(timeout, until_answered(send))
             .await
             .unwrap_or(Err(ZkError::Timeout))
     }
 
     /// Waits until the server has handled all earlier requests of this session.
-    pub(super) async fn sync(&self) -> Result<(), ZkError> {
-        self.request(|| self.client.sync("/")).await
+    pub(super) async fn sync(&self, timeout: RequestTimeout) -> Result<(), ZkError> {
+        self.request(timeout, || self.client.sync("/")).await
     }
 
     /// Creates a znode at the end of a queue, and returns its `czxid`. Returns `None` if the connection broke
     /// before the response, so that the znode may or may not exist.
-    pub(super) async fn create(&self, path_prefix: &str, data: &ZnodeData) -> Result<Option<i64>, ZkError> {
+    pub(super) async fn create(
+        &self,
+        path_prefix: &str,
+        data: &ZnodeData,
+        timeout: RequestTimeout,
+    ) -> Result<Option<i64>, ZkError> {
         let data = data.to_json();
         let options = CreateMode::EphemeralSequential.with_acls(self.acls);
-        let created = in_time(self.client.create(path_prefix, &data, &options)).await;
+        let created = in_time(timeout, self.client.create(path_prefix, &data, &options)).await;
         match created.unwrap_or(Err(ZkError::Timeout)) {
             Ok((stat, _)) => Ok(Some(stat.czxid)),
             Err(error) if is_disconnected(&error) => Ok(None),
@@ -340,6 +346,7 @@ impl Session {
         old_path: &str,
         new_path: &str,
         data: &ZnodeData,
+        timeout: RequestTimeout,
     ) -> Result<impl Future<Output = Result<(), ZkError>> + use<'a>, ZkError> {
         let mut transaction = self.client.new_multi_writer();
         transaction.add_create(
@@ -348,7 +355,7 @@ impl Session {
             &CreateMode::Ephemeral.with_acls(self.acls),
         )?;
         transaction.add_delete(old_path, None)?;
-        let response = in_time(transaction.commit());
+        let response = in_time(timeout, transaction.commit());
         Ok(async move {
             response.await.map_err(|_| ZkError::Timeout)??;
             Ok(())
@@ -357,7 +364,12 @@ impl Session {
 
     /// Creates the znode of a queue, and those above it. The server deletes each when it has been empty for a
     /// while.
-    pub(super) async fn create_queue(&self, prefix: &str, queue: &str) -> Result<(), ZkError> {
+    pub(super) async fn create_queue(
+        &self,
+        prefix: &str,
+        queue: &str,
+        timeout: RequestTimeout,
+    ) -> Result<(), ZkError> {
         // Work from the bottom up. Where the login lacks the permission, the server rejects a create even if
         // the znode already exists.
         let mut missing = vec![queue];
@@ -368,7 +380,10 @@ impl Session {
                 self.acls
             };
             let options = CreateMode::Container.with_acls(acls);
-            match self.request(|| self.client.create(path, &[], &options)).await {
+            match self
+                .request(timeout, || self.client.create(path, &[], &options))
+                .await
+            {
                 Ok(_) | Err(ZkError::NodeExists) => drop(missing.pop()),
                 Err(ZkError::NoNode) => missing.push(path.rsplit_once('/').unwrap_or_default().0),
                 Err(error) => return Err(error),
@@ -379,11 +394,16 @@ impl Session {
 
     /// Syncs with the leader, and then reads. Without the sync, a server that is cut off from the leader
     /// would still return the znodes of expired sessions.
-    async fn synced<T, F>(&self, path: &str, read: impl Fn() -> F) -> Result<T, ZkError>
+    async fn synced<T, F>(
+        &self,
+        path: &str,
+        timeout: RequestTimeout,
+        read: impl Fn() -> F,
+    ) -> Result<T, ZkError>
     where
         F: Future<Output = Result<T, ZkError>>,
     {
-        self.request(|| async {
+        self.request(timeout, || async {
             let (synced, answer) = join(self.client.sync(path), read()).await;
             synced.and(answer)
         })
@@ -391,16 +411,24 @@ impl Session {
     }
 
     /// Returns the names of the znodes in a queue, the holder first.
-    pub(super) async fn queue(&self, path: &str) -> Result<Vec<String>, ZkError> {
+    pub(super) async fn queue(&self, path: &str, timeout: RequestTimeout) -> Result<Vec<String>, ZkError> {
         loop {
-            let names = match self.synced(path, || self.client.list_children(path)).await {
+            let names = match self
+                .synced(path, timeout, || self.client.list_children(path))
+                .await
+            {
                 Err(ZkError::NoNode) => return Ok(Vec::new()),
                 names => in_order(names?),
             };
             if names.len() < 2 || !names.iter().any(|name| has_overflowed(name)) {
                 return Ok(names);
             }
-            let znodes = try_join_all(names.iter().map(|name| self.read(format!("{path}/{name}")))).await?;
+            let znodes = try_join_all(
+                names
+                    .iter()
+                    .map(|name| self.read(format!("{path}/{name}"), timeout)),
+            )
+            .await?;
             // A znode that is gone may have been adopted, and then is in the queue under another name.
             if let Some(znodes) = znodes.into_iter().collect::<Option<Vec<_>>>() {
                 let mut queue: Vec<_> = znodes.iter().map(Contender::number).zip(names).collect();
@@ -411,22 +439,30 @@ impl Session {
     }
 
     /// Returns the holder, which is the first znode in a queue, and the number of znodes behind it.
-    pub(super) async fn holder(&self, queue: &str) -> Result<Option<(Contender, usize)>, ZkError> {
+    pub(super) async fn holder(
+        &self,
+        queue: &str,
+        timeout: RequestTimeout,
+    ) -> Result<Option<(Contender, usize)>, ZkError> {
         loop {
-            let names = self.queue(queue).await?;
+            let names = self.queue(queue, timeout).await?;
             let Some(first) = names.first() else {
                 return Ok(None);
             };
             // If the znode was deleted meanwhile, another one is the first.
-            if let Some(holder) = self.read(format!("{queue}/{first}")).await? {
+            if let Some(holder) = self.read(format!("{queue}/{first}"), timeout).await? {
                 return Ok(Some((holder, names.len() - 1)));
             }
         }
     }
 
     /// Reads a znode in a queue, if it exists.
-    pub(super) async fn read(&self, path: String) -> Result<Option<Contender>, ZkError> {
-        let (data, stat) = match self.synced(&path, || self.client.get_data(&path)).await {
+    pub(super) async fn read(
+        &self,
+        path: String,
+        timeout: RequestTimeout,
+    ) -> Result<Option<Contender>, ZkError> {
+        let (data, stat) = match self.synced(&path, timeout, || self.client.get_data(&path)).await {
             Err(ZkError::NoNode) => return Ok(None),
             read => read?,
         };
@@ -441,15 +477,23 @@ impl Session {
 
     /// Waits up to `limit` for a znode to be deleted. It may return earlier, so the caller must check the
     /// queue again. The acquisition gives up its turn while it waits.
-    pub(super) async fn wait_until_deleted(&self, path: &str, limit: Duration) -> Result<(), ZkError> {
+    pub(super) async fn wait_until_deleted(
+        &self,
+        path: &str,
+        limit: Duration,
+        attempt: &Attempt,
+    ) -> Result<(), ZkError> {
         let Ok(_watched) = self.free_watch_bytes.try_acquire_many(path.len() as u32) else {
-            admission::give_up_turn();
+            attempt.release_permit();
             sleep(POLL_INTERVAL.min(limit)).await;
             return Ok(());
         };
-        match self.request(|| self.client.get_and_watch_data(path)).await {
+        match self
+            .request(attempt.request_timeout, || self.client.get_and_watch_data(path))
+            .await
+        {
             Ok((.., watch)) => {
-                admission::give_up_turn();
+                attempt.release_permit();
                 let _ = timeout(limit, watch.changed()).await;
             }
             Err(ZkError::NoNode) => {}
@@ -459,8 +503,8 @@ impl Session {
     }
 
     /// Deletes a znode. Returns `false` if it did not exist any more.
-    pub(super) async fn delete(&self, path: &str) -> Result<bool, ZkError> {
-        match self.request(|| self.client.delete(path, None)).await {
+    pub(super) async fn delete(&self, path: &str, timeout: RequestTimeout) -> Result<bool, ZkError> {
+        match self.request(timeout, || self.client.delete(path, None)).await {
             Err(ZkError::NoNode) => Ok(false),
             deleted => deleted.map(|()| true),
         }
@@ -484,12 +528,15 @@ impl Session {
     async fn find_and_delete(&self, fence: &FenceName, path_prefix: &str) {
         let (queue, name) = path_prefix.rsplit_once('/').unwrap_or_default();
         let delete = || async {
-            let names = match self.queue(queue).await {
+            let names = match self.queue(queue, RequestTimeout::DEFAULT).await {
                 Err(_) if self.is_over() => return Ok(()),
                 names => names?,
             };
             match names.iter().find(|found| found.starts_with(name)) {
-                Some(found) => self.delete(&format!("{queue}/{found}")).await.map(drop),
+                Some(found) => self
+                    .delete(&format!("{queue}/{found}"), RequestTimeout::DEFAULT)
+                    .await
+                    .map(drop),
                 None => Ok(()),
             }
         };

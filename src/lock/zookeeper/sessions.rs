@@ -23,8 +23,8 @@ use crate::{
     clock::Moment,
     error::Error,
     lock::{
+        RequestTimeout,
         last_failure::LastFailure,
-        request_timeout::{caller_timeout, request_timeout},
         slow_servers::{HEDGE_DELAY, no_answer},
     },
     retry::{Backoff, hedge},
@@ -95,14 +95,20 @@ impl Sessions {
     }
 
     /// Returns a session for requests that create no znode.
-    pub(super) async fn for_status(self: &Arc<Self>) -> Result<Session, Error> {
-        self.get(STATUS_TTL, Some).await
+    pub(super) async fn for_status(self: &Arc<Self>, timeout: RequestTimeout) -> Result<Session, Error> {
+        self.get(STATUS_TTL, timeout, Some).await
     }
 
     /// Returns a session in which one znode of this queue is reserved. The session's timeout is at least
     /// `ttl`, unless the server's limit is lower.
-    pub(super) async fn for_lock(self: &Arc<Self>, queue: &str, ttl: Duration) -> Result<Session, Error> {
-        self.get(ttl, |session| session.reserve_znode(queue)).await
+    pub(super) async fn for_lock(
+        self: &Arc<Self>,
+        queue: &str,
+        ttl: Duration,
+        timeout: RequestTimeout,
+    ) -> Result<Session, Error> {
+        self.get(ttl, timeout, |session| session.reserve_znode(queue))
+            .await
     }
 
     /// Returns all sessions. Waits for those that are being established.
@@ -121,6 +127,7 @@ impl Sessions {
     async fn get(
         self: &Arc<Self>,
         ttl: Duration,
+        limit: RequestTimeout,
         accept: impl Fn(Session) -> Option<Session>,
     ) -> Result<Session, Error> {
         let ttl = self.shorten(ttl).await;
@@ -152,8 +159,8 @@ impl Sessions {
             }
         };
         let limit = match self.connector.tls {
-            Some(_) => caller_timeout().unwrap_or(BEGIN_TIMEOUT),
-            None => request_timeout(),
+            Some(_) => limit.unwrap_or(BEGIN_TIMEOUT),
+            None => limit.get(),
         };
         timeout(limit, get)
             .await
@@ -169,7 +176,8 @@ impl Sessions {
         let attempts = Backoff::new(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE).retry(
             || hedge(HEDGE_DELAY, connect, is_transient),
             |error, pause| {
-                self.last_failure.record(self.explain(error));
+                self.last_failure
+                    .record(self.explain(error, RequestTimeout::DEFAULT));
                 let give_up = give_up.get_or_insert_with(|| Moment::now() + RETRY_PERIOD);
                 (is_transient(error) && pause < give_up.remaining()).then_some(pause)
             },
@@ -177,7 +185,7 @@ impl Sessions {
         let session = timeout(BEGIN_TIMEOUT, attempts)
             .await
             .map_err(|_| self.unavailable(no_answer(BEGIN_TIMEOUT)))?
-            .map_err(|error| self.error(error))?;
+            .map_err(|error| self.error(error, RequestTimeout::DEFAULT))?;
         if session.timeout() < ttl {
             self.set_limit(session.timeout());
         }
@@ -221,18 +229,23 @@ impl Sessions {
 
     /// Adds the URL's current login to a session whose request was denied under the login `refused`. Returns
     /// whether the session now has a different login, so that a retry can succeed.
-    pub(super) async fn log_in_again(&self, session: &Session, refused: &Option<Vec<u8>>) -> bool {
+    pub(super) async fn log_in_again(
+        &self,
+        session: &Session,
+        refused: &Option<Vec<u8>>,
+        timeout: RequestTimeout,
+    ) -> bool {
         match self.connector.login() {
-            Some(login) if Some(&login) != refused.as_ref() => session.add_login(login).await,
+            Some(login) if Some(&login) != refused.as_ref() => session.add_login(login, timeout).await,
             _ => false,
         }
     }
 
-    pub(super) fn error(&self, error: ZkError) -> Error {
-        self.unavailable(self.explain(&error))
+    pub(super) fn error(&self, error: ZkError, timeout: RequestTimeout) -> Error {
+        self.unavailable(self.explain(&error, timeout))
     }
 
-    fn explain(&self, error: &ZkError) -> String {
+    fn explain(&self, error: &ZkError, timeout: RequestTimeout) -> String {
         let detail = match error {
             // The client library reports both causes as the same error.
             ZkError::NoHosts if self.connector.tls.is_some() => {
@@ -245,7 +258,7 @@ impl Sessions {
                  maxClientCnxns"
                     .to_owned()
             }
-            ZkError::Timeout => no_answer(request_timeout()).to_string(),
+            ZkError::Timeout => no_answer(timeout.get()).to_string(),
             ZkError::NoAuth => {
                 "the login may not use its znodes: check user and password in the URL, and that \
                  the ACLs name its digest identity, not a SASL one"

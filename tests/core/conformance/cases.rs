@@ -12,8 +12,10 @@ use std::{
 use fencegate::{
     AcquireOptions, Error, Locks, Nonce,
     internal::{
+        database::QueueDeadline,
         fence::{TakeCondition, TakeRequest},
         lease::LeaseKind,
+        lock::RequestTimeout,
     },
 };
 use futures::poll;
@@ -127,7 +129,13 @@ pub async fn expired_lease_is_not_renewed(f: &TwoClients) {
 pub async fn expired_lease_that_nobody_took_goes_on(f: &TwoClients) {
     // It connects before the time runs.
     acquire(&f.other, "g", f.once()).await;
-    let before = f.backend.locks.fences().state(&name("f")).await.unwrap();
+    let before = f
+        .backend
+        .locks
+        .fences()
+        .state(&name("f"), QueueDeadline::NONE)
+        .await
+        .unwrap();
     // The database resumes a lease for the TTL of its acquisition.
     let ttl = if f.one.service().is_some() {
         f.ttl
@@ -155,7 +163,15 @@ pub async fn expired_lease_that_nobody_took_goes_on(f: &TwoClients) {
             once: None,
             ttl: None,
         };
-        assert_eq!(f.backend.locks.fences().take(&late).await.unwrap(), None);
+        assert_eq!(
+            f.backend
+                .locks
+                .fences()
+                .take(&late, QueueDeadline::NONE)
+                .await
+                .unwrap(),
+            None
+        );
     }
     f.backend.put("f", &held.token, "k", "goes on").await.unwrap();
 
@@ -358,7 +374,7 @@ pub async fn reserved_fence_is_acquired_once(f: &TwoClients) {
             let (locks, options) = (locks.clone(), f.expiring());
             machines.spawn(async move {
                 let acquired = locks
-                    .acquire_grant_as(&name(fence), an_hour, options)
+                    .acquire_grant_as(&name(fence), an_hour, options, RequestTimeout::DEFAULT)
                     .await
                     .unwrap();
                 if let Ok(lease) = &acquired
@@ -410,7 +426,12 @@ pub async fn reserved_fence_is_acquired_once(f: &TwoClients) {
     let (once, started) = (Duration::from_secs(3), Instant::now());
     let first = f
         .one
-        .acquire_grant_as(&name("short"), LeaseKind::Once(once), f.once())
+        .acquire_grant_as(
+            &name("short"),
+            LeaseKind::Once(once),
+            f.once(),
+            RequestTimeout::DEFAULT,
+        )
         .await;
     let first = first.unwrap().unwrap();
     f.one.release(&first.fence, &first.token).await.unwrap();

@@ -1,9 +1,12 @@
 //! Cases for the lock itself. A database that grants leases has no such lock apart from the token.
 
-use fencegate::internal::{lock::LockRequest, token::LockOwner};
+use fencegate::internal::{
+    lock::{LockRequest, RequestTimeout},
+    token::LockOwner,
+};
 
 use super::{LONG_TTL, TwoClients, start};
-use crate::support::{backend::name, wait_for_releases};
+use crate::support::{LockCalls, backend::name, wait_for_releases};
 
 conformance! {
     #[cfg(feature = "etcd")]
@@ -24,14 +27,14 @@ async fn abandoned_request_spares_the_lock_of_its_retry(f: &TwoClients) {
     for retrying in [one, other] {
         let (first, retry) = (request(), request());
         for (service, request) in [(one, &first), (retrying, &retry)] {
-            service.acquire(request).await.unwrap();
+            service.acquire_lock(request).await.unwrap();
             // For the last server of a Redlock.
             wait_for_releases().await;
         }
-        one.abandon(&first).await.unwrap();
-        retrying.renew(&retry.fence, &retry.owner).await.unwrap();
-        retrying.abandon(&retry).await.unwrap();
+        one.abandon(&first, RequestTimeout::DEFAULT).await.unwrap();
+        retrying.renew_lock(&retry.fence, &retry.owner).await.unwrap();
+        retrying.abandon(&retry, RequestTimeout::DEFAULT).await.unwrap();
         wait_for_releases().await;
-        assert!(one.status(&retry.fence).await.unwrap().holder.is_none());
+        assert!(one.lock_status(&retry.fence).await.unwrap().holder.is_none());
     }
 }

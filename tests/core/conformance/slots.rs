@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use fencegate::{AcquireOptions, Error, Nonce, internal::lease::LeaseKind};
+use fencegate::{
+    AcquireOptions, Error, Nonce,
+    internal::{lease::LeaseKind, lock::RequestTimeout},
+};
 use futures::future::join_all;
 
 use super::TwoClients;
@@ -18,8 +21,12 @@ pub async fn slots_admit_their_number_of_holders(f: &TwoClients) {
         ..once()
     };
     let grants = join_all(nonces.iter().map(|nonce| {
-        f.one
-            .acquire_grant_as(&export, LeaseKind::Slot(3), with_nonce(nonce))
+        f.one.acquire_grant_as(
+            &export,
+            LeaseKind::Slot(3),
+            with_nonce(nonce),
+            RequestTimeout::DEFAULT,
+        )
     }));
     let grants: Vec<_> = grants
         .await
@@ -58,7 +65,7 @@ pub async fn slots_admit_their_number_of_holders(f: &TwoClients) {
     let options = with_nonce(&nonces[in_slot("export.slot-3")]);
     let repeated = f
         .one
-        .acquire_grant_as(&export, LeaseKind::Slot(3), options)
+        .acquire_grant_as(&export, LeaseKind::Slot(3), options, RequestTimeout::DEFAULT)
         .await
         .unwrap()
         .unwrap();

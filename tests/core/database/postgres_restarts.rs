@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use fencegate::{
     FencedTransaction, Isolation, Locks, RefusalReason,
     internal::{
-        database::postgres::{PoolSize, PrimaryPool, connect},
+        database::{
+            QueueDeadline,
+            postgres::{PoolSize, PrimaryPool, connect},
+        },
         fence::postgres::PostgresFences,
         store::{Store, postgres::PostgresStore},
     },
@@ -93,7 +96,7 @@ fn calls<'a>(locks: &'a Locks, store: &'a dyn Store) -> Vec<NamedCall<'a>> {
         store.delete_expired_keys(),
         fences.fence(&name("f")),
         fences.fences("", "", 1),
-        fences.state(&name("f")),
+        fences.state(&name("f"), QueueDeadline::NONE),
         fences.rejections(None, None, 1),
         fences.force_release(&name("f"), None, &Default::default()),
         locks.status(&name("f")),

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use fencegate::{AcquireOptions, Error, Nonce, Token};
+use fencegate::{
+    AcquireOptions, Error, Nonce, Token,
+    internal::{database::QueueDeadline, lock::RequestTimeout},
+};
 use sha2::{Digest, Sha256};
 
 use crate::support::{
@@ -35,23 +38,47 @@ async fn number_belongs_to_its_first_client_while_the_lock_lasts() {
     let (backend, mut client) = backend().await;
     let (locks, f) = (&backend.locks, name("f"));
     let number = client.lock("f").await;
-    let token = locks.take_external(&f, number, "alice").await.unwrap();
+    let token = locks
+        .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+        .await
+        .unwrap();
     assert_eq!(token.number(), number);
     backend.put("f", &token, "k", "x").await.unwrap();
-    assert_eq!(locks.take_external(&f, number, "alice").await.unwrap(), token);
+    assert_eq!(
+        locks
+            .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+            .await
+            .unwrap(),
+        token
+    );
     // Other clients may have read the number.
     for other in ["bob", "", "alic", "alicee"] {
-        let refused = locks.take_external(&f, number, other).await.unwrap_err();
+        let refused = locks
+            .take_external(&f, number, other, RequestTimeout::DEFAULT)
+            .await
+            .unwrap_err();
         assert!(refused.is_stale(), "{other}: {refused}");
     }
     backend.put("f", &token, "k", "y").await.unwrap();
     // The lock of one fence says nothing about another.
-    assert_not_held(locks.take_external(&name("g"), number, "alice").await);
+    assert_not_held(
+        locks
+            .take_external(&name("g"), number, "alice", RequestTimeout::DEFAULT)
+            .await,
+    );
 
     client.unlock("f").await;
-    assert_not_held(locks.take_external(&f, number, "alice").await);
+    assert_not_held(
+        locks
+            .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+            .await,
+    );
     let lease = locks.acquire("f", LONG_TTL).await.unwrap();
-    assert_not_held(locks.take_external(&f, number, "alice").await);
+    assert_not_held(
+        locks
+            .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+            .await,
+    );
     backend.assert_stale("f", &token, "k").await;
     lease.release().await.unwrap();
 }
@@ -65,11 +92,18 @@ async fn guessed_number_changes_nothing() {
     let mut second = EtcdLockClient::connect(backend.etcd.as_ref().unwrap()).await;
     let next = second.lock("f").await;
     for guess in [1, number - 1, number + 1, next, 1_000_000, i64::MAX] {
-        assert_not_held(locks.take_external(&f, guess, "mallory").await);
+        assert_not_held(
+            locks
+                .take_external(&f, guess, "mallory", RequestTimeout::DEFAULT)
+                .await,
+        );
     }
     assert!(locks.fences().fence(&f).await.unwrap().is_none());
     client.unlock("f").await;
-    locks.take_external(&f, next, "bob").await.unwrap();
+    locks
+        .take_external(&f, next, "bob", RequestTimeout::DEFAULT)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -79,12 +113,22 @@ async fn number_of_a_lease_is_no_external_lock() {
     assert_not_held(
         backend
             .locks
-            .take_external(&name("f"), lease.token().number(), "mallory")
+            .take_external(
+                &name("f"),
+                lease.token().number(),
+                "mallory",
+                RequestTimeout::DEFAULT,
+            )
             .await,
     );
     backend.put("f", lease.token(), "k", "x").await.unwrap();
     for backend in [Backend::sqlite().await, Backend::postgres().await] {
-        assert_not_held(backend.locks.take_external(&name("f"), 1, "alice").await);
+        assert_not_held(
+            backend
+                .locks
+                .take_external(&name("f"), 1, "alice", RequestTimeout::DEFAULT)
+                .await,
+        );
     }
 }
 
@@ -109,7 +153,7 @@ async fn first_use_ends_transactions_of_older_holders() {
     let number = client.lock("f").await;
     let token = backend
         .locks
-        .take_external(old.fence(), number, "alice")
+        .take_external(old.fence(), number, "alice", RequestTimeout::DEFAULT)
         .await
         .unwrap();
     transaction.commit().await.unwrap_err();
@@ -127,15 +171,27 @@ async fn first_use_ends_transactions_of_older_holders() {
 async fn forced_release_of_an_old_number_leaves_the_holder_alone() {
     let (backend, mut client) = backend().await;
     let (locks, f, number) = (&backend.locks, name("f"), client.lock("f").await);
-    let token = locks.take_external(&f, number, "alice").await.unwrap();
+    let token = locks
+        .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+        .await
+        .unwrap();
     let mut operator = backend.session().await;
     for _ in 0..2 {
-        let before = locks.fences().state(&f).await.unwrap();
+        let before = locks.fences().state(&f, QueueDeadline::NONE).await.unwrap();
         let force = format!("select fencegate.force_release('f', {})::text", number - 1);
         assert_eq!(operator.text(&force).await, "false");
-        assert_eq!(locks.take_external(&f, number, "alice").await.unwrap(), token);
+        assert_eq!(
+            locks
+                .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+                .await
+                .unwrap(),
+            token
+        );
         // It still ends the acquisitions that are under way.
-        assert_ne!(locks.fences().state(&f).await.unwrap(), before);
+        assert_ne!(
+            locks.fences().state(&f, QueueDeadline::NONE).await.unwrap(),
+            before
+        );
     }
     backend.put("f", &token, "k", "x").await.unwrap();
     assert_eq!(
@@ -148,7 +204,7 @@ async fn forced_release_of_an_old_number_leaves_the_holder_alone() {
         .await;
     assert!(
         locks
-            .take_external(&f, number, "alice")
+            .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
             .await
             .unwrap_err()
             .is_stale()
@@ -163,13 +219,13 @@ async fn external_lock_is_refused_while_the_lock_service_is_down() {
     let number = client.lock("f").await;
     backend
         .locks
-        .take_external(&name("f"), number, "alice")
+        .take_external(&name("f"), number, "alice", RequestTimeout::DEFAULT)
         .await
         .unwrap();
     backend.etcd.as_mut().unwrap().kill9();
     let error = backend
         .locks
-        .take_external(&name("f"), number, "alice")
+        .take_external(&name("f"), number, "alice", RequestTimeout::DEFAULT)
         .await
         .unwrap_err();
     assert!(matches!(error, Error::LockServiceUnavailable { .. }), "{error}");
@@ -177,7 +233,7 @@ async fn external_lock_is_refused_while_the_lock_service_is_down() {
     eventually(CONDITION_TIMEOUT, async || {
         backend
             .locks
-            .take_external(&name("f"), number, "alice")
+            .take_external(&name("f"), number, "alice", RequestTimeout::DEFAULT)
             .await
             .is_ok()
     })
@@ -209,11 +265,14 @@ async fn external_lock_writes_after_a_restart_and_with_another_lock_service() {
         .unwrap();
     let number = EtcdLockClient::connect(&new).await.lock("f").await;
     assert!(number < last, "the numbers did not go back");
-    let first = locks.take_external(&name("f"), number, &alice).await.unwrap();
+    let first = locks
+        .take_external(&name("f"), number, &alice, RequestTimeout::DEFAULT)
+        .await
+        .unwrap();
     assert!(first.number() > last);
     assert!(
         locks
-            .take_external(&name("f"), number, &bob)
+            .take_external(&name("f"), number, &bob, RequestTimeout::DEFAULT)
             .await
             .unwrap_err()
             .is_stale()
@@ -221,7 +280,10 @@ async fn external_lock_writes_after_a_restart_and_with_another_lock_service() {
     postgres.restart().await;
     let mut second = None;
     eventually(CONDITION_TIMEOUT, async || {
-        second = locks.take_external(&name("f"), number, &alice).await.ok();
+        second = locks
+            .take_external(&name("f"), number, &alice, RequestTimeout::DEFAULT)
+            .await
+            .ok();
         second.is_some()
     })
     .await;
@@ -235,11 +297,19 @@ async fn next_holder_writes_after_a_restart_during_the_last_turn() {
     let (mut backend, mut first) = backend().await;
     let mut second = EtcdLockClient::connect(backend.etcd.as_ref().unwrap()).await;
     let (f, number, next) = (name("f"), first.lock("f").await, second.lock("f").await);
-    backend.locks.take_external(&f, number, "alice").await.unwrap();
+    backend
+        .locks
+        .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+        .await
+        .unwrap();
     backend.postgres.as_mut().unwrap().restart().await;
     let mut old = None;
     eventually(CONDITION_TIMEOUT, async || {
-        old = backend.locks.take_external(&f, number, "alice").await.ok();
+        old = backend
+            .locks
+            .take_external(&f, number, "alice", RequestTimeout::DEFAULT)
+            .await
+            .ok();
         old.is_some()
     })
     .await;
@@ -247,10 +317,17 @@ async fn next_holder_writes_after_a_restart_during_the_last_turn() {
     assert_eq!(old.number(), next);
 
     first.unlock("f").await;
-    let token = backend.locks.take_external(&f, next, "bob").await.unwrap();
+    let token = backend
+        .locks
+        .take_external(&f, next, "bob", RequestTimeout::DEFAULT)
+        .await
+        .unwrap();
     backend.put("f", &token, "k", "x").await.unwrap();
     backend.assert_stale("f", &old, "k").await;
-    let other = backend.locks.take_external(&f, next, "carol").await;
+    let other = backend
+        .locks
+        .take_external(&f, next, "carol", RequestTimeout::DEFAULT)
+        .await;
     assert!(other.unwrap_err().is_stale());
     assert_eq!(backend.text("f", "k").await.as_deref(), Some("x"));
 }
@@ -294,7 +371,7 @@ async fn other_client_cannot_compute_the_token() {
         let number = client.lock("f").await;
         let token = backend
             .locks
-            .take_external(&name("f"), number, "alice")
+            .take_external(&name("f"), number, "alice", RequestTimeout::DEFAULT)
             .await
             .unwrap();
         backend.put("f", &token, "k", "x").await.unwrap();
@@ -315,6 +392,9 @@ async fn lease_with_a_guessed_nonce_is_not_given_to_the_holder() {
     let number = client.lock("f").await;
     let without_etcd = Backend::open(&backend.url, None, LONG_TTL).await;
     acquire_with_nonce(&without_etcd, "f", derived_nonce(number, "alice", "")).await;
-    let taken = backend.locks.take_external(&name("f"), number, "alice").await;
+    let taken = backend
+        .locks
+        .take_external(&name("f"), number, "alice", RequestTimeout::DEFAULT)
+        .await;
     assert!(matches!(taken, Err(Error::Held { .. })), "{taken:?}");
 }

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use fencegate::{
     AcquireOptions, Error, Nonce,
-    internal::fence::{TakeCondition, TakeRequest},
+    internal::{
+        database::QueueDeadline,
+        fence::{TakeCondition, TakeRequest},
+    },
 };
 
 use crate::support::{Backend, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
@@ -20,7 +23,7 @@ async fn old_requests_do_not_get_in_after_their_fence_was_deleted() {
     ];
     for backend in backends {
         let (locks, fences, fence) = (&backend.locks, backend.locks.fences(), name("f"));
-        let before = fences.state(&fence).await.unwrap();
+        let before = fences.state(&fence, QueueDeadline::NONE).await.unwrap();
         let options = AcquireOptions {
             nonce: Some(Nonce::random()),
             ..AcquireOptions::default()
@@ -49,10 +52,14 @@ async fn old_requests_do_not_get_in_after_their_fence_was_deleted() {
                 once: None,
                 ttl: None,
             };
-            assert_eq!(fences.take(&late).await.unwrap(), None, "{condition:?}");
+            assert_eq!(
+                fences.take(&late, QueueDeadline::NONE).await.unwrap(),
+                None,
+                "{condition:?}"
+            );
         }
         assert!(matches!(
-            fences.renew(&fence, &first).await,
+            fences.renew(&fence, &first, QueueDeadline::NONE).await,
             Err(Error::LeaseLost)
         ));
         backend.assert_stale("f", &first, "k").await;

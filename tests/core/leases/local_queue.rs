@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use fencegate::{
     FenceName,
-    internal::{clock::Moment, lock::LocalQueues},
+    internal::{
+        clock::Moment,
+        lock::{Attempt, LocalQueues, RequestTimeout},
+    },
 };
 
 fn soon() -> Moment {
@@ -49,7 +52,8 @@ async fn release_in_this_process_ends_the_pause() {
     let place = queues.first_place(&fence, Moment::now()).await.unwrap();
     let mut attempts = 0;
     let poll = place.poll();
-    let acquired = poll.until_acquired(Duration::from_secs(60), || {
+    let exempt = Attempt::exempt(RequestTimeout::DEFAULT);
+    let acquired = poll.until_acquired(Duration::from_secs(60), &exempt, || {
         attempts += 1;
         queues.released(&fence);
         let acquired = (attempts == 200).then_some(());

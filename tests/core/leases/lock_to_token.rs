@@ -18,7 +18,7 @@ use fencegate::{
     internal::{
         clock::Moment,
         database::DatabaseId,
-        lock::{Lock, LockRequest, LockService, LockServiceAdmin, Server, Term},
+        lock::{Attempt, Lock, LockRequest, LockService, LockServiceAdmin, RequestTimeout, Server, Term},
         token::LockOwner,
     },
 };
@@ -88,7 +88,7 @@ impl LockService for TestLocks {
         "test"
     }
 
-    async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
+    async fn acquire(&self, request: &LockRequest, _: &Attempt) -> Result<Lock, Error> {
         let term = Term::new(Moment::now(), request.ttl);
         let number = self
             .next_number
@@ -98,17 +98,17 @@ impl LockService for TestLocks {
         Ok(Lock { number, term })
     }
 
-    async fn renew(&self, _: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
+    async fn renew(&self, _: &FenceName, owner: &LockOwner, _: RequestTimeout) -> Result<Term, Error> {
         let sent = Moment::now();
         self.answer(LockCall::Renew, Some(owner)).await?;
         Ok(Term::new(sent, LONG_TTL))
     }
 
-    async fn release(&self, _: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
+    async fn release(&self, _: &FenceName, owner: &LockOwner, _: RequestTimeout) -> Result<bool, Error> {
         self.answer(LockCall::Release, Some(owner)).await.map(|()| true)
     }
 
-    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+    async fn abandon(&self, request: &LockRequest, _: RequestTimeout) -> Result<(), Error> {
         self.answer(LockCall::Release, Some(&request.owner)).await
     }
 }
@@ -123,7 +123,7 @@ impl LockServiceAdmin for TestLocks {
         self.answer(LockCall::ForceRelease, None).await
     }
 
-    async fn status(&self, _: &FenceName) -> Result<LockStatus, Error> {
+    async fn status(&self, _: &FenceName, _: RequestTimeout) -> Result<LockStatus, Error> {
         Ok(LockStatus::default())
     }
 }

@@ -21,7 +21,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fencegate::{AcquireOptions, DatabaseError, Error, Locks, Nonce, connect, internal::lease::LeaseKind};
+use fencegate::{
+    AcquireOptions, DatabaseError, Error, Locks, Nonce, connect,
+    internal::{lease::LeaseKind, lock::RequestTimeout},
+};
 
 use crate::support::{
     Backend, Postgres, Proxy,
@@ -273,7 +276,14 @@ async fn repeated_request_passes_its_own_reservation() {
     let (backend, proxy, locks) = behind_a_proxy().await;
     let fence = name("f");
     let options = labelled(Some(Nonce::random()));
-    let reserve = || locks.acquire_grant_as(&fence, LeaseKind::Once(LONG_TTL), options.clone());
+    let reserve = || {
+        locks.acquire_grant_as(
+            &fence,
+            LeaseKind::Once(LONG_TTL),
+            options.clone(),
+            RequestTimeout::DEFAULT,
+        )
+    };
     lose_responses(&backend, &proxy, reserve()).await;
     backend.session().await.expire("f").await;
     let another = locks

@@ -6,6 +6,7 @@ use fencegate::{
     Locks, Nonce, connect,
     internal::{
         connect::open_sources,
+        database::QueueDeadline,
         fence::{AcquireRequest, Acquisition},
     },
 };
@@ -60,7 +61,7 @@ async fn listener_comes_back_after_its_connection_has_ended() {
         waits: Some(true),
     };
     assert!(matches!(
-        fences.acquire(&request).await,
+        fences.acquire(&request, QueueDeadline::NONE).await,
         Ok(Acquisition::NotGranted { .. })
     ));
     admin

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use fencegate::{
     AcquireOptions, Nonce,
-    internal::{fence::RunRequest, lease::LeaseKind},
+    internal::{fence::RunRequest, lease::LeaseKind, lock::RequestTimeout},
 };
 
-use crate::support::{Backend, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use crate::support::{Backend, LockCalls, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const NONCE: &str = "'6f1c1e1c-35a0-4b0e-9d0c-0d7c3ad3f7a5'";
@@ -107,7 +107,9 @@ async fn assert_retries_get_their_leases(mut backend: Backend, service: Option<&
     let (options, mut granted) = (options(), Vec::new());
     for (fence, kind) in kinds() {
         let fence = name(fence);
-        let grant = backend.locks.acquire_grant_as(&fence, kind, options.clone());
+        let grant = backend
+            .locks
+            .acquire_grant_as(&fence, kind, options.clone(), RequestTimeout::DEFAULT);
         granted.push(grant.await.unwrap().unwrap());
     }
     restart(&mut backend).await;
@@ -117,7 +119,9 @@ async fn assert_retries_get_their_leases(mut backend: Backend, service: Option<&
     for ((fence, kind), first) in kinds().into_iter().zip(granted) {
         let fence = name(fence);
         for locks in [&backend.locks, &other, &backend.locks] {
-            let again = locks.acquire_grant_as(&fence, kind, options.clone()).await;
+            let again = locks
+                .acquire_grant_as(&fence, kind, options.clone(), RequestTimeout::DEFAULT)
+                .await;
             let token = again.map(|again| again.map(|grant| grant.token));
             assert!(
                 matches!(&token, Ok(Ok(token)) if *token == first.token),
@@ -229,16 +233,28 @@ mod etcd {
         let (fence, (_, job)) = (name("f"), kinds()[2]);
         let mut lock = LockRequest::new(fence.clone(), [7; 32].into(), HOUR);
         lock.label = options().label;
-        backend.locks.service().unwrap().acquire(&lock).await.unwrap();
-        let retry = backend.locks.acquire_grant_as(&fence, job, options()).await;
+        backend
+            .locks
+            .service()
+            .unwrap()
+            .acquire_lock(&lock)
+            .await
+            .unwrap();
+        let retry = backend
+            .locks
+            .acquire_grant_as(&fence, job, options(), RequestTimeout::DEFAULT)
+            .await;
         assert!(
             matches!(retry, Err(Error::Database(DatabaseError::Conflict(_)))),
             "{retry:?}"
         );
         let label = "another worker".into();
-        let rival = backend
-            .locks
-            .acquire_grant_as(&fence, job, AcquireOptions { label, ..options() });
+        let rival = backend.locks.acquire_grant_as(
+            &fence,
+            job,
+            AcquireOptions { label, ..options() },
+            RequestTimeout::DEFAULT,
+        );
         rival.await.unwrap().unwrap_err();
     }
 }

@@ -13,7 +13,10 @@ mod postgres;
 
 use std::{collections::HashSet, time::Duration};
 
-use fencegate::{AcquireOptions, Error, Token, internal::store::Version};
+use fencegate::{
+    AcquireOptions, Error, Token,
+    internal::{database::QueueDeadline, store::Version},
+};
 
 use crate::support::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
@@ -97,7 +100,7 @@ impl<'a> RecoveryScenario<'a> {
             self.backend
                 .locks
                 .fences()
-                .renew(&name("f"), token)
+                .renew(&name("f"), token, QueueDeadline::NONE)
                 .await
                 .is_err(),
             "token {token} was renewed"

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use fencegate::internal::lock::{LockRequest, LockService, etcd::EtcdLocks};
+use fencegate::internal::lock::{LockRequest, etcd::EtcdLocks};
 
 use crate::in_process_gateway::GatewayBackend;
+use crate::support::LockCalls;
 
 #[tokio::test]
 async fn request_with_the_same_label_is_told_what_was_seen() {
@@ -13,7 +14,7 @@ async fn request_with_the_same_label_is_told_what_was_seen() {
     let mut lock = LockRequest::new("f".parse().unwrap(), [7; 32].into(), Duration::from_secs(3600));
     lock.label = "worker".into();
     let etcd = EtcdLocks::connect(backend.locks.as_ref().unwrap()).await.unwrap();
-    etcd.acquire(&lock).await.unwrap();
+    etcd.acquire_lock(&lock).await.unwrap();
     let requests = r#"
         POST f/lease | {"label": "worker", "nonce": "$nonce"}
             -> 503 store-busy | {"detail": "*held without a token*distinct labels*"} | ! transaction

@@ -5,15 +5,12 @@ use std::sync::{
     atomic::{AtomicI64, Ordering},
 };
 
-use fencegate::{
-    Error,
-    internal::lock::{LockService, LockServiceAdmin},
-};
+use fencegate::Error;
 use futures::future::join_all;
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::support::Proxy;
+use crate::support::{LockCalls, Proxy};
 
 fn once_at(fence: usize) -> LockRequest {
     let mut request = once();
@@ -36,7 +33,7 @@ async fn every_lock_has_one_holder_and_a_higher_number() {
                 let mut acquired = 0;
                 while acquired < 50 {
                     let request = once_at(fence);
-                    let number = match locks.acquire(&request).await {
+                    let number = match locks.acquire_lock(&request).await {
                         Ok(lock) => lock.number.unwrap(),
                         Err(Error::Held { .. }) => continue,
                         Err(error) => panic!("{error}"),
@@ -46,7 +43,7 @@ async fn every_lock_has_one_holder_and_a_higher_number() {
                     assert!(number > -before, "{number} came after {}", -before);
                     tokio::task::yield_now().await;
                     assert_eq!(last.swap(-number, Ordering::SeqCst), number);
-                    locks.release(&request.fence, &request.owner).await.unwrap();
+                    locks.release_lock(&request.fence, &request.owner).await.unwrap();
                     acquired += 1;
                 }
             });
@@ -63,12 +60,12 @@ async fn ended_lease_affects_no_other_fence() {
     let mut client = plain_client(&server).await;
     for round in 0..10 {
         let requests: Vec<_> = (0..16).map(once_at).collect();
-        for granted in join_all(requests.iter().map(|request| locks.acquire(request))).await {
+        for granted in join_all(requests.iter().map(|request| locks.acquire_lock(request))).await {
             granted.unwrap_or_else(|error| panic!("round {round}: {error}"));
         }
         let releases = requests
             .iter()
-            .map(|request| locks.release(&request.fence, &request.owner));
+            .map(|request| locks.release_lock(&request.fence, &request.owner));
         for released in join_all(releases).await {
             released.unwrap();
         }
@@ -84,11 +81,11 @@ async fn requests_of_a_lost_batch_are_repeated() {
     let proxy = Proxy::start(server.endpoint()).await;
     let locks = connect(proxy.addr()).await;
     let requests: Vec<_> = (0..16).map(once_at).collect();
-    let acquire_all = async || join_all(requests.iter().map(|request| locks.acquire(request))).await;
+    let acquire_all = async || join_all(requests.iter().map(|request| locks.acquire_lock(request))).await;
     // Leaves spare sessions, so that the next requests are sent at the same moment.
     acquire_all().await;
     for request in &requests {
-        assert!(locks.release(&request.fence, &request.owner).await.unwrap());
+        assert!(locks.release_lock(&request.fence, &request.owner).await.unwrap());
     }
 
     let names = |bytes: &[u8], key: &[u8]| bytes.windows(key.len()).any(|window| window == key);
@@ -99,7 +96,7 @@ async fn requests_of_a_lost_batch_are_repeated() {
         .expect("no batch was lost")
         .unwrap();
     for (request, granted) in requests.iter().zip(granted) {
-        let holder = locks.status(&request.fence).await.unwrap().holder.unwrap();
+        let holder = locks.lock_status(&request.fence).await.unwrap().holder.unwrap();
         assert_eq!(holder.number, granted.unwrap().number);
     }
 }

@@ -4,6 +4,7 @@ use fencegate::{Error, internal::lock::LockService};
 use futures::future::join_all;
 
 use super::*;
+use crate::support::LockCalls;
 
 /// Returns how many calls of a method etcd has begun.
 async fn calls(server: &Etcd, method: &str) -> u64 {
@@ -18,7 +19,7 @@ async fn acquire_many(locks: &EtcdLocks, count: usize) -> Vec<LockRequest> {
     for number in 0..count {
         let mut request = once();
         request.fence = format!("f{number}").parse().unwrap();
-        locks.acquire(&request).await.unwrap();
+        locks.acquire_lock(&request).await.unwrap();
         requests.push(request);
     }
     requests
@@ -34,7 +35,7 @@ async fn renewals_that_happen_together_share_a_stream() {
         let before = calls(&server, "LeaseKeepAlive").await;
         let renewals = requests
             .iter()
-            .map(|request| locks.renew(&request.fence, &request.owner));
+            .map(|request| locks.renew_lock(&request.fence, &request.owner));
         for renewal in join_all(renewals).await {
             renewal.unwrap();
         }
@@ -63,7 +64,7 @@ async fn renewals_that_share_a_read_get_their_own_results_and_write_nothing() {
 
     let renewals = requests
         .iter()
-        .map(|request| locks.renew(&request.fence, &request.owner));
+        .map(|request| locks.renew_lock(&request.fence, &request.owner));
     for (index, renewal) in join_all(renewals).await.iter().enumerate() {
         match renewal {
             Err(Error::LeaseLost) => assert_eq!(index % 3, 0),
@@ -88,7 +89,7 @@ async fn renewals_that_share_a_read_work_in_a_full_cluster() {
     while client.put("filler", vec![0; 100_000], None).await.is_ok() {}
     let renewals = requests
         .iter()
-        .map(|request| locks.renew(&request.fence, &request.owner));
+        .map(|request| locks.renew_lock(&request.fence, &request.owner));
     for renewal in join_all(renewals).await {
         renewal.unwrap();
     }
@@ -101,7 +102,7 @@ async fn streams_of_renewals_and_health_checks_end_cleanly() {
     let server = Etcd::start().await;
     let locks = connect(server.endpoint()).await;
     for request in acquire_many(&locks, 3).await {
-        locks.renew(&request.fence, &request.owner).await.unwrap();
+        locks.renew_lock(&request.fence, &request.owner).await.unwrap();
     }
     locks.check().await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {

@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use fencegate::{Error, internal::lock::LockService};
+use fencegate::Error;
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::support::{EtcdCluster, Proxy};
+use crate::support::{EtcdCluster, LockCalls, Proxy};
 
 /// Each prefers a random member, so that some prefer the one that hangs.
 const PROCESS_COUNT: usize = 10;
@@ -25,13 +25,13 @@ fn of(fence: String) -> LockRequest {
 /// Renews a lock until the end, and repeats failed renewals.
 async fn renew(locks: EtcdLocks, request: LockRequest, end: Instant) {
     while Instant::now() < end {
-        match locks.renew(&request.fence, &request.owner).await {
+        match locks.renew_lock(&request.fence, &request.owner).await {
             Ok(term) => tokio::time::sleep(term.ttl / 4).await,
             Err(Error::LockServiceUnavailable { .. }) => tokio::time::sleep(Duration::from_millis(100)).await,
             Err(error) => panic!("{error}"),
         }
     }
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
 }
 
 /// Acquires and releases until the end. Returns the number of attempts, and of those that succeeded.
@@ -40,8 +40,8 @@ async fn work(locks: EtcdLocks, fence: String, end: Instant) -> (u32, u32) {
     while Instant::now() < end {
         attempts += 1;
         let request = of(fence.clone());
-        if locks.acquire(&request).await.is_ok() {
-            successes += u32::from(locks.release(&request.fence, &request.owner).await.is_ok());
+        if locks.acquire_lock(&request).await.is_ok() {
+            successes += u32::from(locks.release_lock(&request.fence, &request.owner).await.is_ok());
         }
     }
     (attempts, successes)
@@ -59,7 +59,7 @@ async fn member_that_hangs_hinders_no_client() {
         .map(|number| of(format!("held{number}")))
         .collect();
     for (request, locks) in held.iter().zip(processes.iter().cycle()) {
-        locks.acquire(request).await.unwrap();
+        locks.acquire_lock(request).await.unwrap();
     }
 
     let leader = cluster.leader().await.unwrap();
@@ -84,9 +84,9 @@ async fn silent_connection_is_replaced() {
     let server = Etcd::start().await;
     let proxy = Proxy::start(server.endpoint()).await;
     let (locks, request) = (connect(proxy.addr()).await, once());
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     proxy.forget_open_connections();
-    let renew = || locks.renew(&request.fence, &request.owner);
+    let renew = || locks.renew_lock(&request.fence, &request.owner);
     // Pings would find out after 13 seconds.
     eventually(Duration::from_secs(8), async || {
         matches!(

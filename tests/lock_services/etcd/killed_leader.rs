@@ -1,10 +1,9 @@
 //! Requests outlast the election after the leader is killed, whichever member a client uses.
 
-use fencegate::internal::lock::LockService;
 use futures::future::join_all;
 
 use super::*;
-use crate::support::{EtcdCluster, Proxy};
+use crate::support::{EtcdCluster, LockCalls, Proxy};
 
 fn request_for(fence: String) -> LockRequest {
     let mut request = waiting();
@@ -32,11 +31,11 @@ impl Holder {
             let locks = connect(endpoints.join(",")).await;
             // The second request leaves a spare etcd lease, as any client in use has. Without one, an
             // acquisition would wait for a new lease, and would send its write only after the election.
-            locks.acquire(&held).await.unwrap();
+            locks.acquire_lock(&held).await.unwrap();
             let sent = proxy.traffic().bytes();
             let mut rival = once();
             rival.fence = held.fence.clone();
-            locks.acquire(&rival).await.unwrap_err();
+            locks.acquire_lock(&rival).await.unwrap_err();
             // More than a ping or an acknowledgement.
             if proxy.traffic().bytes() > sent + 200 {
                 return Self {
@@ -46,7 +45,7 @@ impl Holder {
                     _proxy: proxy,
                 };
             }
-            locks.release(&held.fence, &held.owner).await.unwrap();
+            locks.release_lock(&held.fence, &held.owner).await.unwrap();
         }
     }
 
@@ -55,8 +54,10 @@ impl Holder {
             case, locks, held, ..
         } = self;
         let free = request_for(format!("free: {case}"));
-        let (acquired, released) =
-            tokio::join!(locks.acquire(&free), locks.release(&held.fence, &held.owner));
+        let (acquired, released) = tokio::join!(
+            locks.acquire_lock(&free),
+            locks.release_lock(&held.fence, &held.owner)
+        );
         acquired.expect(case);
         released.expect(case);
     }

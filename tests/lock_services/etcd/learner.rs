@@ -1,8 +1,9 @@
 //! A learner, as each new member is at first, hinders no client. Its refusal has another code since etcd 3.5.
 
-use fencegate::internal::lock::{LockService, LockServiceAdmin};
+use fencegate::internal::lock::LockServiceAdmin;
 
 use super::*;
+use crate::support::LockCalls;
 
 #[tokio::test]
 async fn learner_in_the_url_is_passed_over() {
@@ -24,9 +25,15 @@ async fn learner_in_the_url_is_passed_over() {
     // Each client begins with a random member.
     for _ in 0..12 {
         let request = once();
-        connect(&endpoints).await.acquire(&request).await.unwrap();
+        connect(&endpoints).await.acquire_lock(&request).await.unwrap();
         let (fence, owner) = (&request.fence, &request.owner);
-        connect(&endpoints).await.renew(fence, owner).await.unwrap();
-        assert!(connect(&endpoints).await.release(fence, owner).await.unwrap());
+        connect(&endpoints).await.renew_lock(fence, owner).await.unwrap();
+        assert!(
+            connect(&endpoints)
+                .await
+                .release_lock(fence, owner)
+                .await
+                .unwrap()
+        );
     }
 }

@@ -1,12 +1,9 @@
 //! etcd leases: each serves one lock after the other, unless a key may still be put under it.
 
-use fencegate::{
-    Error,
-    internal::lock::{LockService, LockServiceAdmin},
-};
+use fencegate::{Error, internal::lock::LockServiceAdmin};
 
 use super::*;
-use crate::support::Proxy;
+use crate::support::{LockCalls, Proxy};
 
 #[tokio::test]
 async fn lease_that_etcd_made_longer_is_reused() {
@@ -15,12 +12,12 @@ async fn lease_that_etcd_made_longer_is_reused() {
     for _ in 0..50 {
         let mut request = once();
         request.ttl = Duration::from_secs(1);
-        let lock = locks.acquire(&request).await.unwrap();
+        let lock = locks.acquire_lock(&request).await.unwrap();
         assert!(
             lock.term.ttl > request.ttl,
             "etcd has a minimum of two seconds here"
         );
-        locks.release(&request.fence, &request.owner).await.unwrap();
+        locks.release_lock(&request.fence, &request.owner).await.unwrap();
     }
     let leases = lease_count(&mut client).await;
     assert!(leases < 10, "{leases}");
@@ -31,15 +28,15 @@ async fn ended_lease_is_replaced() {
     let server = Etcd::start().await;
     let (locks, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
     let request = once();
-    locks.acquire(&request).await.unwrap();
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
     let leases = client.leases().await.unwrap();
     for lease in leases.leases() {
         client.lease_revoke(lease.id()).await.unwrap();
     }
     let request = once();
-    locks.acquire(&request).await.unwrap();
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
 }
 
 #[tokio::test]
@@ -50,20 +47,20 @@ async fn lease_of_a_request_without_answer_is_revoked() {
     let mut client = plain_client(&server).await;
     let puts = |chunk: &[u8]| chunk.windows(15).any(|window| window == b"fencegate_owner");
     let theirs = once();
-    other.acquire(&theirs).await.unwrap();
+    other.acquire_lock(&theirs).await.unwrap();
 
     let lost = proxy.cut_on_request(puts);
-    let refused = locks.acquire(&once()).await;
+    let refused = locks.acquire_lock(&once()).await;
     lost.await.unwrap();
     assert!(matches!(refused, Err(Error::Held { .. })), "{refused:?}");
     // That of the holder, and one without a key.
     eventually(CONDITION_TIMEOUT, async || lease_count(&mut client).await == 2).await;
 
-    other.release(&theirs.fence, &theirs.owner).await.unwrap();
+    other.release_lock(&theirs.fence, &theirs.owner).await.unwrap();
     let (lost, request) = (proxy.cut_on_request(puts), once());
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     lost.await.unwrap();
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || lease_count(&mut client).await == 2).await;
     assert!(keys(&mut client).await.is_empty());
 }
@@ -73,25 +70,25 @@ async fn any_process_renews_and_releases_by_owner() {
     let server = Etcd::start().await;
     let (locks, other) = (connect(server.endpoint()).await, connect(server.endpoint()).await);
     let (request, stranger) = (once(), once());
-    let lock = locks.acquire(&request).await.unwrap();
-    let term = other.renew(&request.fence, &request.owner).await.unwrap();
+    let lock = locks.acquire_lock(&request).await.unwrap();
+    let term = other.renew_lock(&request.fence, &request.owner).await.unwrap();
     assert!(term.ttl == lock.term.ttl && term.deadline > lock.term.deadline);
     assert!(matches!(
-        other.renew(&request.fence, &stranger.owner).await,
+        other.renew_lock(&request.fence, &stranger.owner).await,
         Err(Error::LeaseLost)
     ));
-    other.release(&request.fence, &stranger.owner).await.unwrap();
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    other.release_lock(&request.fence, &stranger.owner).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
 
-    other.release(&request.fence, &request.owner).await.unwrap();
+    other.release_lock(&request.fence, &request.owner).await.unwrap();
     assert!(matches!(
-        locks.renew(&request.fence, &request.owner).await,
+        locks.renew_lock(&request.fence, &request.owner).await,
         Err(Error::LeaseLost)
     ));
     // The same owner acquires again elsewhere: the first process then releases that lock.
-    other.acquire(&request).await.unwrap();
-    locks.release(&request.fence, &request.owner).await.unwrap();
-    locks.acquire(&stranger).await.unwrap();
+    other.acquire_lock(&request).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
+    locks.acquire_lock(&stranger).await.unwrap();
 }
 
 #[tokio::test]
@@ -100,11 +97,11 @@ async fn expired_lock_is_not_renewed() {
     let (locks, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
     let mut request = once();
     request.ttl = Duration::from_secs(2);
-    let lock = locks.acquire(&request).await.unwrap();
+    let lock = locks.acquire_lock(&request).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || keys(&mut client).await.is_empty()).await;
     assert!(lock.term.deadline.has_passed());
     assert!(matches!(
-        locks.renew(&request.fence, &request.owner).await,
+        locks.renew_lock(&request.fence, &request.owner).await,
         Err(Error::LeaseLost)
     ));
 }
@@ -115,8 +112,8 @@ async fn force_release_frees_the_lock_for_the_next_waiter() {
     let (locks, other) = (connect(server.endpoint()).await, connect(server.endpoint()).await);
     let mut client = plain_client(&server).await;
     let request = once();
-    locks.acquire(&request).await.unwrap();
-    let waiter = tokio::spawn(async move { other.acquire(&waiting()).await });
+    locks.acquire_lock(&request).await.unwrap();
+    let waiter = tokio::spawn(async move { other.acquire_lock(&waiting()).await });
     until_keys(&mut client, 2).await;
     connect(server.endpoint())
         .await
@@ -125,7 +122,7 @@ async fn force_release_frees_the_lock_for_the_next_waiter() {
         .unwrap();
     waiter.await.unwrap().unwrap();
     assert!(matches!(
-        locks.renew(&request.fence, &request.owner).await,
+        locks.renew_lock(&request.fence, &request.owner).await,
         Err(Error::LeaseLost)
     ));
 }
@@ -138,15 +135,15 @@ async fn lock_can_be_released_when_the_disk_quota_is_used_up() {
         .await;
     let (locks, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
     let request = once();
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {
         let refused = client.put("filling", vec![0; 100_000], None).await.err();
         refused.is_some_and(|error| error.to_string().contains("space exceeded"))
     })
     .await;
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
     assert!(keys(&mut client).await.is_empty());
-    let refused = locks.acquire(&once()).await.unwrap_err();
+    let refused = locks.acquire_lock(&once()).await.unwrap_err();
     assert!(refused.to_string().contains("space exceeded"), "{refused}");
 }
 
@@ -156,7 +153,7 @@ async fn renewal_reaches_etcd_before_any_response() {
     let proxy = Proxy::start(server.endpoint()).await;
     let locks = connect(proxy.addr()).await;
     let request = once();
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     let mut client = plain_client(&server).await;
     let lease = keys(&mut client).await[0].lease();
     let mut seconds_left = async || client.lease_time_to_live(lease, None).await.unwrap().ttl();
@@ -164,7 +161,7 @@ async fn renewal_reaches_etcd_before_any_response() {
     eventually(CONDITION_TIMEOUT, async || seconds_left().await <= aged).await;
 
     proxy.pause_replies();
-    let renewal = tokio::spawn(async move { locks.renew(&request.fence, &request.owner).await });
+    let renewal = tokio::spawn(async move { locks.renew_lock(&request.fence, &request.owner).await });
     eventually(CONDITION_TIMEOUT, async || seconds_left().await > aged).await;
     proxy.resume();
     renewal.await.unwrap().unwrap();
@@ -181,7 +178,7 @@ async fn failed_lookup_of_a_ttl_is_not_taken_for_a_lock_without_expiry() {
     let mut client = plain_client(&server).await;
     let request = once();
     let holder = connect(server.endpoint()).await;
-    holder.acquire(&request).await.unwrap();
+    holder.acquire_lock(&request).await.unwrap();
     let key = keys(&mut client).await.remove(0);
     let with_id = etcd_client::LeaseGrantOptions::new().with_id(LEASE);
     client.lease_grant(600, Some(with_id)).await.unwrap();
@@ -193,7 +190,7 @@ async fn failed_lookup_of_a_ttl_is_not_taken_for_a_lock_without_expiry() {
 
     let proxy = Proxy::start(server.endpoint()).await;
     proxy.cut_on_every_request(|bytes| bytes.windows(LOOKUP.len()).any(|part| part == LOOKUP));
-    let status = connect(proxy.addr()).await.status(&fence()).await.unwrap();
+    let status = connect(proxy.addr()).await.lock_status(&fence()).await.unwrap();
     let holder = status.holder.unwrap();
     assert!(!holder.may_never_expire());
     assert_eq!(holder.expires_in, Some(request.ttl));

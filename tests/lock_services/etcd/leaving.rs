@@ -1,13 +1,10 @@
 //! Waiters that leave the queue: their caller has gone, their wait is over, or another process removes them.
 
-use fencegate::{
-    Error,
-    internal::lock::{LockService, LockServiceAdmin},
-};
+use fencegate::{Error, internal::lock::LockServiceAdmin};
 use futures::future::join_all;
 
 use super::*;
-use crate::support::Proxy;
+use crate::support::{LockCalls, Proxy};
 
 /// Returns the keys of all fences, and the revision of the cluster.
 async fn all_keys(client: &mut Client) -> (Vec<KeyValue>, i64) {
@@ -43,7 +40,7 @@ async fn crowd_leaves_in_a_few_writes_and_one_round_trip() {
     let (locks, mut client) = (connect(proxy.addr()).await, plain_client(&server).await);
     let acquire = async |number: usize, mut request: LockRequest| {
         request.fence = format!("f{number}").parse().unwrap();
-        locks.acquire(&request).await.unwrap();
+        locks.acquire_lock(&request).await.unwrap();
     };
     join_all((0..CROWD).map(|number| acquire(number, once()))).await;
     let crowd = (0..CROWD).map(|number| {
@@ -57,7 +54,7 @@ async fn crowd_leaves_in_a_few_writes_and_one_round_trip() {
         until_all_keys(&mut client, 2 * CROWD, CONDITION_TIMEOUT).await;
         until_moved(&mut client, CROWD / 2).await;
         // The waiters get the responses to these moves.
-        locks.acquire(&once()).await.unwrap();
+        locks.acquire_lock(&once()).await.unwrap();
         let (_, revision) = all_keys(&mut client).await;
         proxy.pause_replies();
         revision
@@ -77,11 +74,14 @@ async fn crowd_leaves_in_a_few_writes_and_one_round_trip() {
 async fn waits_that_time_out_share_a_lease() {
     let server = Etcd::start().await;
     let (locks, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
-    locks.acquire(&once()).await.unwrap();
+    locks.acquire_lock(&once()).await.unwrap();
     for _ in 0..5 {
         let mut request = waiting();
         request.wait = Duration::from_millis(20);
-        assert!(matches!(locks.acquire(&request).await, Err(Error::Held { .. })));
+        assert!(matches!(
+            locks.acquire_lock(&request).await,
+            Err(Error::Held { .. })
+        ));
         assert_eq!(keys(&mut client).await.len(), 1);
     }
     // The holder's and the waiters'. On a slow machine, there is a short one, too.
@@ -96,15 +96,15 @@ async fn waiter_that_leaves_while_its_key_moves_blocks_nobody() {
     let proxy = Proxy::start(server.endpoint()).await;
     let (holder, waiter) = (connect(server.endpoint()).await, connect(proxy.addr()).await);
     let (held, request, mut client) = (once(), waiting(), plain_client(&server).await);
-    holder.acquire(&held).await.unwrap();
+    holder.acquire_lock(&held).await.unwrap();
     let handover = async {
         until_moved(&mut client, 1).await;
         // No other request names the key that often.
         proxy.pause_at_request(|bytes| count_keys(bytes) == 4);
-        holder.release(&held.fence, &held.owner).await.unwrap();
+        holder.release_lock(&held.fence, &held.owner).await.unwrap();
         proxy.until_faults_fired().await;
     };
-    let mut acquisition = waiter.acquire(&request);
+    let mut acquisition = waiter.acquire_lock(&request);
     tokio::select! {
         () = handover => {}
         _ = &mut acquisition => unreachable!("the move is held back"),
@@ -127,20 +127,20 @@ async fn forced_release_of_a_key_that_moves_ends_no_other_lock() {
     let (holder, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
     let (held, request, mut other) = (once(), waiting(), once());
     (other.fence, other.ttl) = ("other".parse().unwrap(), Duration::from_secs(30));
-    holder.acquire(&held).await.unwrap();
-    let mut acquisition = locks.acquire(&request);
+    holder.acquire_lock(&held).await.unwrap();
+    let mut acquisition = locks.acquire_lock(&request);
     tokio::select! {
         () = until_moved(&mut client, 1) => {}
         _ = &mut acquisition => unreachable!("the fence is held"),
     }
-    holder.release(&held.fence, &held.owner).await.unwrap();
+    holder.release_lock(&held.fence, &held.owner).await.unwrap();
     let short_lease = keys(&mut client).await[0].lease();
 
     proxy.pause_at_request(|bytes| count_keys(bytes) > 1);
     let meanwhile = async {
         proxy.until_faults_fired().await;
         acquisition.await.unwrap();
-        locks.acquire(&other).await.unwrap();
+        locks.acquire_lock(&other).await.unwrap();
         assert_eq!(all_keys(&mut client).await.0[1].lease(), short_lease);
         proxy.resume();
     };
@@ -149,5 +149,5 @@ async fn forced_release_of_a_key_that_moves_ends_no_other_lock() {
     // A revocation would follow in the background.
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(keys(&mut client).await.is_empty());
-    locks.renew(&other.fence, &other.owner).await.unwrap();
+    locks.renew_lock(&other.fence, &other.owner).await.unwrap();
 }

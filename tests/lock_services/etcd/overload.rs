@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use fencegate::internal::lock::LockService;
 use http::Response;
 use regex::Regex;
 use tokio::net::TcpListener;
 
 use super::{connect, keys, once, plain_client};
-use crate::support::{Etcd, Proxy, eventually::in_time};
+use crate::support::{Etcd, LockCalls, Proxy, eventually::in_time};
 
 #[tokio::test]
 async fn refused_request_is_repeated() {
@@ -33,7 +32,7 @@ async fn refused_request_is_repeated() {
         }
         refused
     };
-    let acquire = async { connect(address).await.acquire(&once()).await.unwrap() };
+    let acquire = async { connect(address).await.acquire_lock(&once()).await.unwrap() };
     let (refused, _) = tokio::join!(refuse_first_connection, acquire);
     assert!(refused > 0);
 }
@@ -50,7 +49,7 @@ async fn acquisition_gives_up_if_each_lease_ends_before_its_key_arrives() {
         }
     });
     let locks = connect(proxy.addr()).await;
-    let error = in_time(locks.acquire(&once())).await.unwrap_err();
+    let error = in_time(locks.acquire_lock(&once())).await.unwrap_err();
     assert!(error.is_retryable(), "{error}");
     assert!(keys(&mut plain_client(&etcd).await).await.is_empty());
 }

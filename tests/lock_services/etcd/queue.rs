@@ -2,11 +2,11 @@
 
 use std::pin::pin;
 
-use fencegate::{Error, internal::lock::LockService};
+use fencegate::Error;
 use tokio::{sync::mpsc::unbounded_channel, task::JoinSet};
 
 use super::*;
-use crate::support::{Proxy, readiness_probe};
+use crate::support::{LockCalls, Proxy, readiness_probe};
 
 const PROCESS_COUNT: usize = 200;
 const RELEASE_COUNT: usize = 10;
@@ -32,14 +32,14 @@ async fn free_lock_takes_one_request_and_a_release_another() {
     let server = Etcd::start().await;
     let locks = connect(server.endpoint()).await;
     let warm_up = once();
-    locks.acquire(&warm_up).await.unwrap();
-    locks.release(&warm_up.fence, &warm_up.owner).await.unwrap();
+    locks.acquire_lock(&warm_up).await.unwrap();
+    locks.release_lock(&warm_up.fence, &warm_up.owner).await.unwrap();
 
     let before = count_requests(&server).await;
     let request = once();
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     assert_eq!(count_requests(&server).await - before, 1);
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
     assert_eq!(count_requests(&server).await - before, 2);
 }
 
@@ -49,12 +49,12 @@ async fn dead_waiter_soon_leaves_the_queue() {
     let server = Etcd::start().await;
     let locks = connect(server.endpoint()).await;
     let held = once();
-    locks.acquire(&held).await.unwrap();
+    locks.acquire_lock(&held).await.unwrap();
     let (mut client, endpoint) = (plain_client(&server).await, server.endpoint());
     let mut request = waiting();
     request.ttl = Duration::from_secs(3600);
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.spawn(async move { connect(endpoint).await.acquire(&request).await.map(drop) });
+    runtime.spawn(async move { connect(endpoint).await.acquire_lock(&request).await.map(drop) });
     until_keys(&mut client, 2).await;
     // The waiter's key changes only when it moves to a short lease.
     eventually(CONDITION_TIMEOUT, async || {
@@ -63,11 +63,11 @@ async fn dead_waiter_soon_leaves_the_queue() {
     .await;
     // No future is polled from here on, so nothing is undone.
     runtime.shutdown_background();
-    locks.release(&held.fence, &held.owner).await.unwrap();
+    locks.release_lock(&held.fence, &held.owner).await.unwrap();
     let next = tokio::time::timeout(Duration::from_secs(50), async {
         let mut next = waiting();
         next.wait = Duration::from_secs(60);
-        locks.acquire(&next).await
+        locks.acquire_lock(&next).await
     });
     next.await.expect("the dead waiter's key is gone").unwrap();
     // Its key was attached to a short lease while it waited, and has its own one again.
@@ -81,18 +81,18 @@ async fn processes_get_the_lock_in_the_order_of_their_requests() {
     let server = Etcd::start().await;
     let (first, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
     let held = once();
-    let mut last = first.acquire(&held).await.unwrap().number;
+    let mut last = first.acquire_lock(&held).await.unwrap().number;
     let (sender, mut acquired) = unbounded_channel();
     for number in 0..8 {
         let (locks, sender, request) = (connect(server.endpoint()).await, sender.clone(), waiting());
         tokio::spawn(async move {
-            let lock = locks.acquire(&request).await.unwrap();
+            let lock = locks.acquire_lock(&request).await.unwrap();
             sender.send((number, lock.number)).unwrap();
-            locks.release(&request.fence, &request.owner).await.unwrap();
+            locks.release_lock(&request.fence, &request.owner).await.unwrap();
         });
         until_keys(&mut client, number + 2).await;
     }
-    first.release(&held.fence, &held.owner).await.unwrap();
+    first.release_lock(&held.fence, &held.owner).await.unwrap();
     for expected in 0..8 {
         let (number, lock) = acquired.recv().await.unwrap();
         assert_eq!(number, expected);
@@ -106,13 +106,13 @@ async fn refused_request_names_the_holder_and_leaves_no_key() {
     let server = Etcd::start().await;
     let (locks, other) = (connect(server.endpoint()).await, connect(server.endpoint()).await);
     let mut client = plain_client(&server).await;
-    let held = locks.acquire(&once()).await.unwrap();
+    let held = locks.acquire_lock(&once()).await.unwrap();
     let mut brief = once();
     brief.wait = Duration::from_millis(300);
     for request in [once(), brief] {
         let Err(Error::Held {
             holder: Some(holder), ..
-        }) = other.acquire(&request).await
+        }) = other.acquire_lock(&request).await
         else {
             panic!("the lock is held")
         };
@@ -143,26 +143,26 @@ fn repeated_request_keeps_the_lock_when_the_first_one_is_undone() {
     let (locks, other) =
         runtime.block_on(async { (connect(server.endpoint()).await, connect(server.endpoint()).await) });
     let (held, request) = (once(), waiting());
-    runtime.block_on(locks.acquire(&held)).unwrap();
+    runtime.block_on(locks.acquire_lock(&held)).unwrap();
     let first_client = paused_runtime.block_on(connect(server.endpoint()));
     let number = paused_runtime.block_on(async {
-        let mut first = pin!(first_client.acquire(&request));
+        let mut first = pin!(first_client.acquire_lock(&request));
         tokio::select! {
             _ = &mut first => panic!("the lock is held"),
             () = until_keys(&mut client, 2) => {}
         }
-        locks.release(&held.fence, &held.owner).await.unwrap();
+        locks.release_lock(&held.fence, &held.owner).await.unwrap();
         keys(&mut client).await[0].create_revision()
     });
 
-    let again = runtime.block_on(other.acquire(&request)).unwrap();
+    let again = runtime.block_on(other.acquire_lock(&request)).unwrap();
     assert_eq!(again.number, Some(number));
     let leases = runtime.block_on(lease_count(&mut client));
     paused_runtime.block_on(eventually(CONDITION_TIMEOUT, async || {
         lease_count(&mut client).await < leases
     }));
     runtime
-        .block_on(other.renew(&request.fence, &request.owner))
+        .block_on(other.renew_lock(&request.fence, &request.owner))
         .unwrap();
 }
 
@@ -172,11 +172,11 @@ async fn waiter_whose_etcd_lease_ended_joins_the_queue_again() {
     let (locks, other) = (connect(server.endpoint()).await, connect(server.endpoint()).await);
     let mut client = plain_client(&server).await;
     let held = once();
-    locks.acquire(&held).await.unwrap();
+    locks.acquire_lock(&held).await.unwrap();
     let mut request = waiting();
     // A waiter looks at its key when a third of the TTL has passed.
     request.ttl = Duration::from_secs(3);
-    let waiter = tokio::spawn(async move { other.acquire(&request).await });
+    let waiter = tokio::spawn(async move { other.acquire_lock(&request).await });
     until_keys(&mut client, 2).await;
     let first = keys(&mut client).await.remove(1);
     client.lease_revoke(first.lease()).await.unwrap();
@@ -187,7 +187,7 @@ async fn waiter_whose_etcd_lease_ended_joins_the_queue_again() {
             .is_some_and(|key| key.key() != first.key())
     })
     .await;
-    locks.release(&held.fence, &held.owner).await.unwrap();
+    locks.release_lock(&held.fence, &held.owner).await.unwrap();
     assert!(waiter.await.unwrap().unwrap().number > Some(first.create_revision()));
 }
 
@@ -196,14 +196,14 @@ async fn release_wakes_one_of_many_processes() {
     let server = Etcd::start().await;
     let (first, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
     let held = once();
-    first.acquire(&held).await.unwrap();
+    first.acquire_lock(&held).await.unwrap();
     let (sender, mut acquired) = unbounded_channel();
     let mut waiters = JoinSet::new();
     for number in 0..PROCESS_COUNT {
         let (locks, sender, mut request) = (connect(server.endpoint()).await, sender.clone(), waiting());
         request.wait = CONDITION_TIMEOUT * 10;
         waiters.spawn(async move {
-            locks.acquire(&request).await.unwrap();
+            locks.acquire_lock(&request).await.unwrap();
             sender.send((locks, request)).unwrap();
         });
         // A few at a time, since a busy machine does not answer all of them at once.
@@ -214,11 +214,11 @@ async fn release_wakes_one_of_many_processes() {
     until_idle(&server).await;
 
     let (requests, events) = (count_requests(&server).await, count_events(&server).await);
-    first.release(&held.fence, &held.owner).await.unwrap();
+    first.release_lock(&held.fence, &held.owner).await.unwrap();
     for release in 1..=RELEASE_COUNT {
         let (locks, request) = acquired.recv().await.unwrap();
         if release < RELEASE_COUNT {
-            locks.release(&request.fence, &request.owner).await.unwrap();
+            locks.release_lock(&request.fence, &request.owner).await.unwrap();
         }
     }
     until_idle(&server).await;
@@ -259,7 +259,7 @@ async fn delayed_repetition_neither_ends_nor_shortens_the_lock() {
     let (locks, delayed) = (connect(server.endpoint()).await, connect(proxy.addr()).await);
     let mut request = once();
     request.ttl = Duration::from_secs(4);
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     // Only the transaction that attaches the holder's key to a new lease names so many keys.
     proxy.pause_at_request(|data| String::from_utf8_lossy(data).matches("locks/f/").count() >= 4);
     let delay = futures::future::join(
@@ -267,11 +267,11 @@ async fn delayed_repetition_neither_ends_nor_shortens_the_lock() {
         proxy.until_faults_fired(),
     );
     tokio::select! {
-        _ = delayed.acquire(&request) => panic!("the repetition was not delayed"),
+        _ = delayed.acquire_lock(&request) => panic!("the repetition was not delayed"),
         _ = delay => {}
     }
-    let term = locks.renew(&request.fence, &request.owner).await.unwrap();
+    let term = locks.renew_lock(&request.fence, &request.owner).await.unwrap();
     proxy.resume();
-    locks.acquire(&waiting()).await.unwrap();
+    locks.acquire_lock(&waiting()).await.unwrap();
     assert!(term.deadline.has_passed(), "the lock has ended early");
 }

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::*;
 use crate::support::{
-    Process, Proxy, certificates::write_certificates, folder, installed_programs, ports::Port,
+    LockCalls, Process, Proxy, certificates::write_certificates, folder, installed_programs, ports::Port,
 };
 
 #[tokio::test]
@@ -26,8 +26,8 @@ async fn client_and_server_check_their_certificates() {
     let (endpoint, files) = (server.endpoint(), folder.path().display());
     let url = format!("etcds://{endpoint}?ca={files}/ca.pem&cert={files}/client.pem&key={files}/client.key");
     let (locks, request) = (EtcdLocks::connect(&url).await.unwrap(), once());
-    locks.acquire(&request).await.unwrap();
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
     let servers = locks.servers().await;
     let facts = servers[0].facts.as_ref().unwrap();
     let settings = ["leader", "learner", "members", "alarms"].map(|name| facts.setting(name).unwrap());
@@ -39,7 +39,7 @@ async fn client_and_server_check_their_certificates() {
     ];
     join_all(refused.map(async |url| {
         let locks = EtcdLocks::connect(&url).await.unwrap();
-        let error = locks.acquire(&once()).await.unwrap_err();
+        let error = locks.acquire_lock(&once()).await.unwrap_err();
         assert!(
             matches!(error, Error::LockServiceUnavailable { .. }),
             "{url}: {error}"
@@ -63,7 +63,7 @@ async fn client_and_server_check_their_certificates() {
     EtcdLocks::connect(&url)
         .await
         .unwrap()
-        .renew(&request.fence, &request.owner)
+        .renew_lock(&request.fence, &request.owner)
         .await
         .unwrap();
 }
@@ -101,9 +101,9 @@ async fn login_survives_every_change_of_authentication() {
             connect(format!("app:pass%3Aword@{}", server.endpoint())).await,
             once(),
         );
-        locks.acquire(&request).await.unwrap();
+        locks.acquire_lock(&request).await.unwrap();
         enable_authentication(&mut client).await;
-        locks.renew(&request.fence, &request.owner).await.unwrap();
+        locks.renew_lock(&request.fence, &request.owner).await.unwrap();
         client
             .update_user(Some(("root".into(), "pass:word".into())))
             .await
@@ -113,11 +113,11 @@ async fn login_survives_every_change_of_authentication() {
             .role_grant_permission("another", Permission::read("x"))
             .await
             .unwrap();
-        locks.renew(&request.fence, &request.owner).await.unwrap();
+        locks.renew_lock(&request.fence, &request.owner).await.unwrap();
         // etcd's authentication tokens expire after at most two seconds without a request.
         tokio::time::sleep(Duration::from_secs(3)).await;
-        locks.renew(&request.fence, &request.owner).await.unwrap();
-        locks.release(&request.fence, &request.owner).await.unwrap();
+        locks.renew_lock(&request.fence, &request.owner).await.unwrap();
+        locks.release_lock(&request.fence, &request.owner).await.unwrap();
 
         for (login, detail) in [
             ("app:other@", "authentication failed"),
@@ -125,7 +125,7 @@ async fn login_survives_every_change_of_authentication() {
         ] {
             let refused = connect(format!("{login}{}", server.endpoint()))
                 .await
-                .acquire(&once())
+                .acquire_lock(&once())
                 .await
                 .unwrap_err();
             assert!(refused.to_string().contains(detail), "{refused}");
@@ -139,7 +139,7 @@ async fn login_survives_every_change_of_authentication() {
             .role_revoke_permission("locks", "fencegate/locks/", Some(option))
             .await
             .unwrap();
-        let refused = locks.acquire(&once()).await.unwrap_err();
+        let refused = locks.acquire_lock(&once()).await.unwrap_err();
         assert!(refused.to_string().contains("permission denied"), "{refused}");
     }))
     .await;
@@ -157,15 +157,15 @@ async fn lock_is_renewed_after_authentication_is_turned_off_and_on() {
     let server = start_with_users().await;
     let locks = connect(format!("app:pass%3Aword@{}", server.endpoint())).await;
     let request = once();
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     let mut root = plain_client(&server).await;
     root.update_user(Some(("root".into(), "pass:word".into())))
         .await
         .unwrap();
     root.auth_disable().await.unwrap();
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
     plain_client(&server).await.auth_enable().await.unwrap();
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
 }
 
 #[tokio::test]
@@ -183,13 +183,13 @@ async fn login_outlives_the_request_that_began_it() {
     });
     let fence = fence();
     tokio::select! {
-        status = locks.status(&fence) => panic!("{status:?}"),
+        status = locks.lock_status(&fence) => panic!("{status:?}"),
         () = LOGIN_SENT.notified() => {}
     }
     // Another connection would need a login of its own.
     proxy.refuse(true).await;
     proxy.resume();
-    for status in join_all([(); 10].map(|()| locks.status(&fence))).await {
+    for status in join_all([(); 10].map(|()| locks.lock_status(&fence))).await {
         status.unwrap();
     }
     let metrics = server.metrics().await;
@@ -219,7 +219,10 @@ async fn grpc_proxy_is_healthy_only_if_it_renews_leases() {
     command.current_dir(folder.path());
     let _proxy = Process::spawn("proxy", command, &folder.path().join("log"));
     let (locks, request) = (connect(format!("app:pass%3Aword@{address}")).await, once());
-    eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
-    let (renewed, checked) = tokio::join!(locks.renew(&request.fence, &request.owner), locks.check());
+    eventually(CONDITION_TIMEOUT, async || {
+        locks.acquire_lock(&request).await.is_ok()
+    })
+    .await;
+    let (renewed, checked) = tokio::join!(locks.renew_lock(&request.fence, &request.owner), locks.check());
     assert_eq!(checked.is_ok(), renewed.is_ok(), "{checked:?}, {renewed:?}");
 }

@@ -5,7 +5,7 @@ use std::{any::Any, process::Stdio, sync::Arc, time::Duration};
 use fencegate::{
     Error,
     internal::{
-        lock::{LockRequest, LockService},
+        lock::{LockRequest, LockService, RequestTimeout},
         store::{Change, Condition, StoreError, Value, Write},
         token::LockOwner,
     },
@@ -15,7 +15,7 @@ use tokio::{
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
-use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use crate::support::{LockCalls, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 const LONG_TTL: Duration = Duration::from_secs(60);
 
@@ -120,7 +120,7 @@ pub async fn external_lock_excludes_leases(shared_lock: SharedLock) {
         ..
     } = shared_lock;
     assert_eq!(theirs.ask(&format!("acquire {lock} 30")).await, "acquired");
-    match locks.acquire(&request(Duration::ZERO)).await {
+    match locks.acquire_lock(&request(Duration::ZERO)).await {
         Err(Error::Held {
             holder: Some(holder), ..
         }) => assert!(holder.is_external),
@@ -133,7 +133,7 @@ pub async fn external_lock_excludes_leases(shared_lock: SharedLock) {
 
     let waiter = tokio::spawn({
         let locks = locks.clone();
-        async move { locks.acquire(&request(LONG_TTL)).await }
+        async move { locks.acquire_lock(&request(LONG_TTL)).await }
     });
     queue_has_a_waiter(&locks).await;
     assert!(!waiter.is_finished());
@@ -154,7 +154,7 @@ pub async fn lease_excludes_external_locks(shared_lock: SharedLock) {
     assert_eq!(theirs.ask(&format!("acquire {lock} 30")).await, "acquired");
     assert_eq!(theirs.ask("release").await, "released");
     let ours = request(Duration::ZERO);
-    locks.acquire(&ours).await.unwrap();
+    locks.acquire_lock(&ours).await.unwrap();
     assert_eq!(theirs.ask(&format!("acquire {lock} 0")).await, "busy");
     theirs.tell(&format!("acquire {lock} 30")).await;
     queue_has_a_waiter(&locks).await;
@@ -163,20 +163,20 @@ pub async fn lease_excludes_external_locks(shared_lock: SharedLock) {
     let store = format!("sqlite:{}", folder.path().join("store.db").display());
     let other_process = fencegate::connect(&store, Some(&url)).await.unwrap();
     for service in [other_process.service().unwrap(), &locks].repeat(10) {
-        service.renew(&ours.fence, &ours.owner).await.unwrap();
+        service.renew_lock(&ours.fence, &ours.owner).await.unwrap();
     }
     let early = tokio::time::timeout(Duration::from_millis(100), theirs.answer()).await;
     assert!(early.is_err(), "{early:?}");
-    locks.release(&ours.fence, &ours.owner).await.unwrap();
+    locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
     assert_eq!(theirs.answer().await, "acquired");
     assert!(matches!(
-        locks.renew(&ours.fence, &ours.owner).await,
+        locks.renew_lock(&ours.fence, &ours.owner).await,
         Err(Error::LeaseLost)
     ));
     // A late release does not release their lock.
-    locks.release(&ours.fence, &ours.owner).await.unwrap();
+    locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
     assert!(matches!(
-        locks.acquire(&request(Duration::ZERO)).await,
+        locks.acquire_lock(&request(Duration::ZERO)).await,
         Err(Error::Held { .. })
     ));
 }
@@ -195,14 +195,14 @@ pub async fn both_take_turns_under_contention(shared_lock: SharedLock) {
         let number: i64 = theirs.ask("sequence").await.parse().unwrap();
         assert!(number > last);
         let ours = request(LONG_TTL);
-        let (acquired, answer) = tokio::join!(locks.acquire(&ours), async {
+        let (acquired, answer) = tokio::join!(locks.acquire_lock(&ours), async {
             queue_has_a_waiter(&locks).await;
             theirs.ask("release").await
         });
         assert_eq!(answer, "released");
         last = acquired.unwrap().number.unwrap();
         assert!(last > number);
-        locks.release(&ours.fence, &ours.owner).await.unwrap();
+        locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
     }
 }
 
@@ -261,13 +261,15 @@ pub async fn number_of_an_external_lock_writes_while_it_lasts(shared_lock: Share
     assert_eq!(theirs.ask(&format!("acquire {lock} 30")).await, "acquired");
     let number = theirs.ask("sequence").await.parse().unwrap();
     let token = locks
-        .take_external(&name("a"), number, "their program")
+        .take_external(&name("a"), number, "their program", RequestTimeout::DEFAULT)
         .await
         .unwrap();
     write(&token).await.unwrap();
     assert_stale(&old_token).await;
     assert_eq!(theirs.ask("release").await, "released");
-    let late = locks.take_external(&name("a"), number, "their program").await;
+    let late = locks
+        .take_external(&name("a"), number, "their program", RequestTimeout::DEFAULT)
+        .await;
     assert!(matches!(late, Err(Error::ExternalLockNotHeld { .. })), "{late:?}");
 
     let after = locks.try_acquire("a", LONG_TTL).await.unwrap();
@@ -279,7 +281,7 @@ pub async fn number_of_an_external_lock_writes_while_it_lasts(shared_lock: Share
 async fn queue_has_a_waiter(locks: &Arc<dyn LockService>) {
     eventually(CONDITION_TIMEOUT, async || {
         locks
-            .status(&name("a"))
+            .lock_status(&name("a"))
             .await
             .is_ok_and(|status| status.waiting == Some(1))
     })

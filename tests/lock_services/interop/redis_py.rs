@@ -5,14 +5,14 @@ use std::{path::Path, time::Duration};
 use fencegate::{
     Error,
     internal::{
-        lock::{LockRequest, LockService, redis::RedisLocks},
+        lock::{LockRequest, redis::RedisLocks},
         token::LockOwner,
     },
 };
 use tokio::process::Command;
 
 use super::external_client::ExternalClient;
-use crate::support::{Redis, eventually::in_time, installed_programs};
+use crate::support::{LockCalls, Redis, eventually::in_time, installed_programs};
 
 const LOCK_KEY: &str = "fencegate/locks/a";
 const LONG_TTL: Duration = Duration::from_secs(60);
@@ -47,11 +47,11 @@ async fn external_lock_excludes_leases() {
     let server = Redis::start().await;
     let (locks, mut python) = (RedisLocks::connect(&server.url()).unwrap(), redis_py(&server));
     assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 60 0")).await, "acquired");
-    let error = locks.acquire(&request(Duration::ZERO)).await.unwrap_err();
+    let error = locks.acquire_lock(&request(Duration::ZERO)).await.unwrap_err();
     assert!(matches!(error, Error::Held { .. }), "{error}");
 
     let ours = request(LONG_TTL);
-    let (acquired, ()) = tokio::join!(in_time(locks.acquire(&ours)), async {
+    let (acquired, ()) = tokio::join!(in_time(locks.acquire_lock(&ours)), async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(python.ask("release").await, "released");
     });
@@ -64,20 +64,20 @@ async fn lease_excludes_external_locks() {
     let server = Redis::start().await;
     let (locks, mut python) = (RedisLocks::connect(&server.url()).unwrap(), redis_py(&server));
     let ours = request(Duration::ZERO);
-    locks.acquire(&ours).await.unwrap();
+    locks.acquire_lock(&ours).await.unwrap();
     assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 60 0")).await, "busy");
     python.tell(&format!("acquire {LOCK_KEY} 60 30")).await;
-    locks.renew(&ours.fence, &ours.owner).await.unwrap();
-    locks.release(&ours.fence, &ours.owner).await.unwrap();
+    locks.renew_lock(&ours.fence, &ours.owner).await.unwrap();
+    locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
     assert_eq!(python.answer().await, "acquired");
     assert!(matches!(
-        locks.renew(&ours.fence, &ours.owner).await,
+        locks.renew_lock(&ours.fence, &ours.owner).await,
         Err(Error::LeaseLost)
     ));
     // A late release does not release their lock.
-    locks.release(&ours.fence, &ours.owner).await.unwrap();
+    locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
     assert!(matches!(
-        locks.acquire(&request(Duration::ZERO)).await,
+        locks.acquire_lock(&request(Duration::ZERO)).await,
         Err(Error::Held { .. })
     ));
 }
@@ -88,9 +88,9 @@ async fn their_late_release_spares_our_lock() {
     let (locks, mut python) = (RedisLocks::connect(&server.url()).unwrap(), redis_py(&server));
     assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 0.3 0")).await, "acquired");
     let ours = request(LONG_TTL);
-    locks.acquire(&ours).await.unwrap();
+    locks.acquire_lock(&ours).await.unwrap();
     assert_eq!(python.ask("release").await, "not owned");
-    locks.renew(&ours.fence, &ours.owner).await.unwrap();
+    locks.renew_lock(&ours.fence, &ours.owner).await.unwrap();
 }
 
 #[tokio::test]
@@ -100,11 +100,11 @@ async fn both_take_turns_under_contention() {
     for _ in 0..20 {
         assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 60 30")).await, "acquired");
         let ours = request(LONG_TTL);
-        let (acquired, answer) = tokio::join!(locks.acquire(&ours), python.ask("release"));
+        let (acquired, answer) = tokio::join!(locks.acquire_lock(&ours), python.ask("release"));
         assert_eq!(answer, "released");
         acquired.unwrap();
         python.tell(&format!("acquire {LOCK_KEY} 60 30")).await;
-        locks.release(&ours.fence, &ours.owner).await.unwrap();
+        locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
         assert_eq!(python.answer().await, "acquired");
         assert_eq!(python.ask("release").await, "released");
     }

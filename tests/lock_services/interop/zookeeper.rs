@@ -2,11 +2,13 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use fencegate::internal::lock::{LockService, zookeeper::ZookeeperLocks};
+use fencegate::internal::lock::zookeeper::ZookeeperLocks;
 use tokio::process::Command;
 
 use super::external_client::{ExternalClient, SharedLock, interop_cases, request};
-use crate::support::{Proxy, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, installed_programs};
+use crate::support::{
+    LockCalls, Proxy, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, installed_programs,
+};
 
 /// Path of the queue for the fence `a`.
 const QUEUE_PATH: &str = "/fencegate/locks/a";
@@ -27,7 +29,7 @@ async fn acquires_although_the_empty_queue_is_deleted_meanwhile(command: fn(&str
     let server = ZooKeeper::start().await;
     let locks = ZookeeperLocks::new(&format!("zookeeper://{}", server.endpoint())).unwrap();
     let ours = request(Duration::ZERO);
-    locks.acquire(&ours).await.unwrap();
+    locks.acquire_lock(&ours).await.unwrap();
 
     // Hold back the request that creates their znode, whose name contains `lock_` or `lock-`.
     let proxy = Proxy::start(server.endpoint()).await;
@@ -39,7 +41,7 @@ async fn acquires_although_the_empty_queue_is_deleted_meanwhile(command: fn(&str
     let mut theirs = ExternalClient::start(command(&proxy.addr().to_string()));
     theirs.tell(&format!("acquire {QUEUE_PATH} 30")).await;
     proxy.until_faults_fired().await;
-    locks.release(&ours.fence, &ours.owner).await.unwrap();
+    locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
     let observer = zookeeper_client::Client::connect(&server.endpoint())
         .await
         .unwrap();
@@ -50,7 +52,7 @@ async fn acquires_although_the_empty_queue_is_deleted_meanwhile(command: fn(&str
     proxy.resume();
 
     assert_eq!(theirs.answer().await, "acquired");
-    let refused = locks.acquire(&request(Duration::ZERO)).await;
+    let refused = locks.acquire_lock(&request(Duration::ZERO)).await;
     assert!(
         matches!(refused, Err(fencegate::Error::Held { .. })),
         "{refused:?}"

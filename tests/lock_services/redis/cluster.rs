@@ -9,7 +9,7 @@ use redis::{FromRedisValue, cmd};
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, locks, request, waiting};
 use crate::support::{
-    Redis,
+    LockCalls, Redis,
     certificates::{url_parameters, write_certificates},
     eventually, folder,
     ports::Port,
@@ -86,13 +86,18 @@ async fn locks_are_found_on_all_servers_of_a_cluster() {
     let (locks, others) = (locks(&url), locks(&url));
     for i in 0..16 {
         let held = request(&format!("f{i}"));
-        locks.acquire(&held).await.unwrap();
-        let refused = others.acquire(&request(held.fence.as_str())).await.unwrap_err();
+        locks.acquire_lock(&held).await.unwrap();
+        let refused = others
+            .acquire_lock(&request(held.fence.as_str()))
+            .await
+            .unwrap_err();
         assert!(matches!(refused, Error::Held { .. }), "{refused}");
-        locks.renew(&held.fence, &held.owner).await.unwrap();
+        locks.renew_lock(&held.fence, &held.owner).await.unwrap();
         let next = waiting(held.fence.as_str());
-        let (acquired, released) =
-            tokio::join!(others.acquire(&next), locks.release(&held.fence, &held.owner));
+        let (acquired, released) = tokio::join!(
+            others.acquire_lock(&next),
+            locks.release_lock(&held.fence, &held.owner)
+        );
         acquired.unwrap();
         assert!(released.unwrap());
     }
@@ -108,7 +113,10 @@ async fn all_servers_of_a_cluster_get_the_certificates() {
     let cluster = Cluster::start(0, || Redis::builder().tls(files.path()).set("tls-cluster", "yes")).await;
     let (server, files) = (cluster.servers[1].secure_endpoint(), url_parameters(files.path()));
     let (locks, request) = (locks(&format!("rediss://{server}?{files}")), request("a"));
-    eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
+    eventually(CONDITION_TIMEOUT, async || {
+        locks.acquire_lock(&request).await.is_ok()
+    })
+    .await;
     assert_eq!(run::<u64>(&cluster.servers[0], "DBSIZE").await, 1);
 }
 
@@ -127,24 +135,24 @@ async fn lock_outlives_its_master(is_redirected: bool, fail: fn(&mut Redis)) {
     })
     .await;
     let (holder, held) = (locks(&master.url()), request("a"));
-    holder.acquire(&held).await.unwrap();
+    holder.acquire_lock(&held).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {
         run::<u64>(replica, "DBSIZE").await == 2
     })
     .await;
     for i in (0..16).filter(|_| is_redirected) {
-        holder.acquire(&request(&format!("f{i}"))).await.unwrap();
+        holder.acquire_lock(&request(&format!("f{i}"))).await.unwrap();
     }
 
     fail(master);
     run::<()>(replica, "CLUSTER FAILOVER TAKEOVER").await;
-    let renew = async || holder.renew(&held.fence, &held.owner).await.is_ok();
+    let renew = async || holder.renew_lock(&held.fence, &held.owner).await.is_ok();
     eventually(CONDITION_TIMEOUT, renew).await;
 
     let newcomer = locks(&format!("{},{}", master.url(), other.endpoint()));
-    let release = async || newcomer.release(&held.fence, &held.owner).await.is_ok();
+    let release = async || newcomer.release_lock(&held.fence, &held.owner).await.is_ok();
     eventually(CONDITION_TIMEOUT, release).await;
-    let renewed = holder.renew(&held.fence, &held.owner).await;
+    let renewed = holder.renew_lock(&held.fence, &held.owner).await;
     assert!(renewed.is_err());
     let answers: Vec<_> = newcomer
         .servers()
@@ -169,7 +177,7 @@ async fn lock_outlives_a_master_that_hangs() {
 async fn several_hosts_have_to_be_a_cluster() {
     let (one, other) = tokio::join!(Redis::start(), Redis::start());
     let locks = locks(&format!("{},{}", one.url(), other.endpoint()));
-    let error = locks.acquire(&request("a")).await.unwrap_err().to_string();
+    let error = locks.acquire_lock(&request("a")).await.unwrap_err().to_string();
     assert!(error.contains("redlock://host,host,host"), "{error}");
 }
 
@@ -178,7 +186,7 @@ async fn probe_succeeds_whichever_master_is_silent() {
     let cluster = Cluster::start(0, || Redis::builder().set("cluster-node-timeout", 600_000)).await;
     let locks = locks(&cluster.servers[0].url());
     for i in 0..16 {
-        locks.acquire(&request(&format!("f{i}"))).await.unwrap();
+        locks.acquire_lock(&request(&format!("f{i}"))).await.unwrap();
     }
     for master in &cluster.servers {
         master.stop();

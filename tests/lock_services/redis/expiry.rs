@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use fencegate::{
-    Error,
-    internal::lock::{LockService, LockServiceAdmin},
-};
+use fencegate::Error;
 use redis::AsyncCommands;
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, is_free, locks, request};
-use crate::support::{Redis, eventually};
+use crate::support::{LockCalls, Redis, eventually};
 
 #[tokio::test]
 async fn nothing_stays_when_a_lock_is_over() {
@@ -17,21 +14,24 @@ async fn nothing_stays_when_a_lock_is_over() {
     let (locks, mut connection) = (locks(&server.url()), server.connect().await);
     let mut released = request("a");
     released.label = "worker-7: 100 %".into();
-    locks.acquire(&released).await.unwrap();
+    locks.acquire_lock(&released).await.unwrap();
     let value: String = connection.get(LOCK_KEY).await.unwrap();
     assert!(
         value.starts_with(&format!("fencegate:{}:", released.owner)) && value.ends_with(":worker-7: 100 %"),
         "{value}"
     );
-    let status = locks.status(&released.fence).await.unwrap();
+    let status = locks.lock_status(&released.fence).await.unwrap();
     assert_eq!(status.holder.unwrap().label, "worker-7: 100 %");
-    locks.release(&released.fence, &released.owner).await.unwrap();
+    locks
+        .release_lock(&released.fence, &released.owner)
+        .await
+        .unwrap();
 
     let mut expired = request("a");
     expired.ttl = Duration::from_millis(100);
-    locks.acquire(&expired).await.unwrap();
+    locks.acquire_lock(&expired).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || is_free(&locks, "a").await).await;
-    let renewal = locks.renew(&expired.fence, &expired.owner).await;
+    let renewal = locks.renew_lock(&expired.fence, &expired.owner).await;
     assert!(matches!(renewal, Err(Error::LeaseLost)), "{renewal:?}");
     assert_eq!(
         connection.keys::<_, Vec<String>>("*").await.unwrap(),
@@ -44,11 +44,11 @@ async fn lock_on_disk_outlives_a_crash_of_the_server() {
     let mut server = Redis::builder().durable().start().await;
     let locks = locks(&server.url());
     let request = request("a");
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     server.kill9();
     server.restart().await;
     eventually(CONDITION_TIMEOUT, async || {
-        locks.renew(&request.fence, &request.owner).await.is_ok()
+        locks.renew_lock(&request.fence, &request.owner).await.is_ok()
     })
     .await;
 }
@@ -58,14 +58,14 @@ async fn lock_that_the_server_forgot_is_lost() {
     let mut server = Redis::start().await;
     let locks = locks(&server.url());
     let forgotten = request("a");
-    locks.acquire(&forgotten).await.unwrap();
+    locks.acquire_lock(&forgotten).await.unwrap();
     server.restart().await;
     eventually(CONDITION_TIMEOUT, async || {
         matches!(
-            locks.renew(&forgotten.fence, &forgotten.owner).await,
+            locks.renew_lock(&forgotten.fence, &forgotten.owner).await,
             Err(Error::LeaseLost)
         )
     })
     .await;
-    locks.acquire(&request("a")).await.unwrap();
+    locks.acquire_lock(&request("a")).await.unwrap();
 }

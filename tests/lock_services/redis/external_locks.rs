@@ -2,14 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use fencegate::{
-    Error,
-    internal::lock::{LockService, LockServiceAdmin},
-};
+use fencegate::{Error, internal::lock::LockServiceAdmin};
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 
 use super::{LOCK_KEY, locks, name, request, waiting};
-use crate::support::Redis;
+use crate::support::{LockCalls, Redis};
 
 /// Acquires the lock of the fence `a` as most programs do.
 async fn set(connection: &mut MultiplexedConnection) -> bool {
@@ -32,7 +29,7 @@ async fn external_locks_and_ours_exclude_each_other() {
     assert!(set(&mut connection).await);
     let Err(Error::Held {
         holder: Some(holder), ..
-    }) = locks.acquire(&request("a")).await
+    }) = locks.acquire_lock(&request("a")).await
     else {
         panic!("the lock is held");
     };
@@ -43,7 +40,7 @@ async fn external_locks_and_ours_exclude_each_other() {
 
     // This release wakes no waiter.
     let ours = waiting("a");
-    let (acquired, released) = tokio::join!(locks.acquire(&ours), async {
+    let (acquired, released) = tokio::join!(locks.acquire_lock(&ours), async {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let () = connection.del(LOCK_KEY).await.unwrap();
         Instant::now()
@@ -55,7 +52,7 @@ async fn external_locks_and_ours_exclude_each_other() {
         released.elapsed()
     );
     assert!(!set(&mut connection).await);
-    locks.release(&ours.fence, &ours.owner).await.unwrap();
+    locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
     assert!(set(&mut connection).await);
 }
 
@@ -67,7 +64,7 @@ async fn external_lock_is_not_released_by_force() {
         .force_release(&name("a"), &Default::default())
         .await
         .unwrap();
-    locks.acquire(&request("a")).await.unwrap();
+    locks.acquire_lock(&request("a")).await.unwrap();
     locks
         .force_release(&name("a"), &Default::default())
         .await
@@ -85,16 +82,16 @@ async fn lock_without_expiry_or_of_another_type_is_held() {
     let () = connection.set(LOCK_KEY, "for ever").await.unwrap();
     for _ in 0..2 {
         let ours = request("a");
-        let error = locks.acquire(&ours).await.unwrap_err();
+        let error = locks.acquire_lock(&ours).await.unwrap_err();
         assert!(
             matches!(error, Error::Held { .. }) && error.expires_in().is_none(),
             "{error}"
         );
         assert!(matches!(
-            locks.renew(&ours.fence, &ours.owner).await,
+            locks.renew_lock(&ours.fence, &ours.owner).await,
             Err(Error::LeaseLost)
         ));
-        locks.release(&ours.fence, &ours.owner).await.unwrap();
+        locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
         assert!(connection.exists::<_, bool>(LOCK_KEY).await.unwrap());
         // Redisson's locks are hashes.
         let () = connection.del(LOCK_KEY).await.unwrap();

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use fencegate::{
-    Error,
-    internal::lock::{LockService, redis::RedisLocks},
-};
+use fencegate::{Error, internal::lock::redis::RedisLocks};
 use redis::AsyncCommands;
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, is_free, locks, request, script_calls};
-use crate::support::{Proxy, Redis, eventually};
+use crate::support::{LockCalls, Proxy, Redis, eventually};
 
 /// A server, with one service behind a proxy and one that reaches it directly.
 async fn start() -> (Redis, Proxy, RedisLocks, RedisLocks) {
@@ -32,22 +29,22 @@ async fn acquisition_whose_answer_was_lost_is_repeated() {
     let (_server, proxy, through, directly) = start().await;
     let answer_lost = proxy.cut_on_request(is_about_a);
     let request = request("a");
-    through.acquire(&request).await.unwrap();
+    through.acquire_lock(&request).await.unwrap();
     answer_lost.await.unwrap();
-    directly.renew(&request.fence, &request.owner).await.unwrap();
+    directly.renew_lock(&request.fence, &request.owner).await.unwrap();
 }
 
 #[tokio::test]
 async fn acquisition_without_an_answer_leaves_no_lock() {
     let (_server, proxy, through, directly) = start().await;
     proxy.pause_replies();
-    let error = through.acquire(&request("a")).await.unwrap_err();
+    let error = through.acquire_lock(&request("a")).await.unwrap_err();
     assert!(matches!(error, Error::LockServiceUnavailable { .. }), "{error}");
     // Long before its TTL, and while answers are still lost.
     eventually(CONDITION_TIMEOUT, async || is_free(&directly, "a").await).await;
     proxy.resume();
     eventually(CONDITION_TIMEOUT, async || {
-        through.acquire(&request("a")).await.is_ok()
+        through.acquire_lock(&request("a")).await.is_ok()
     })
     .await;
 }
@@ -61,7 +58,7 @@ async fn dropped_acquisition_leaves_no_lock() {
             false => proxy.pause_replies(),
         }
         let request = request("a");
-        let acquisition = tokio::time::timeout(Duration::from_millis(100), through.acquire(&request));
+        let acquisition = tokio::time::timeout(Duration::from_millis(100), through.acquire_lock(&request));
         assert!(acquisition.await.is_err());
         if is_request_lost {
             proxy.resume();
@@ -77,7 +74,7 @@ async fn late_release_of_a_dropped_attempt_spares_the_next_attempt() {
     let request = request("a");
     let mut connection = server.connect().await;
     proxy.pause_replies();
-    let mut acquisition = Box::pin(through.acquire(&request));
+    let mut acquisition = Box::pin(through.acquire_lock(&request));
     let is_acquired = eventually(CONDITION_TIMEOUT, async || !is_free(&directly, "a").await);
     tokio::select! {
         _ = &mut acquisition => panic!("there is no answer"),
@@ -86,26 +83,29 @@ async fn late_release_of_a_dropped_attempt_spares_the_next_attempt() {
     // The release of the first attempt is held up, and arrives after the second attempt.
     proxy.pause_requests();
     drop(acquisition);
-    directly.acquire(&request).await.unwrap();
+    directly.acquire_lock(&request).await.unwrap();
     let before = script_calls(&mut connection).await;
     proxy.resume();
     eventually(CONDITION_TIMEOUT, async || {
         script_calls(&mut connection).await > before
     })
     .await;
-    directly.renew(&request.fence, &request.owner).await.unwrap();
+    directly.renew_lock(&request.fence, &request.owner).await.unwrap();
 }
 
 #[tokio::test]
 async fn renewal_and_release_whose_answers_were_lost_are_repeated() {
     let (_server, proxy, through, directly) = start().await;
     let request = request("a");
-    through.acquire(&request).await.unwrap();
+    through.acquire_lock(&request).await.unwrap();
     let answer_lost = proxy.cut_on_request(is_about_a);
-    through.renew(&request.fence, &request.owner).await.unwrap();
+    through.renew_lock(&request.fence, &request.owner).await.unwrap();
     answer_lost.await.unwrap();
     let answer_lost = proxy.cut_on_request(is_about_a);
-    through.release(&request.fence, &request.owner).await.unwrap();
+    through
+        .release_lock(&request.fence, &request.owner)
+        .await
+        .unwrap();
     answer_lost.await.unwrap();
     assert!(is_free(&directly, "a").await);
 }
@@ -114,16 +114,16 @@ async fn renewal_and_release_whose_answers_were_lost_are_repeated() {
 async fn silent_server_is_an_error_until_it_answers_again() {
     let (_server, proxy, through, _directly) = start().await;
     let request = request("a");
-    through.acquire(&request).await.unwrap();
+    through.acquire_lock(&request).await.unwrap();
     proxy.pause();
-    let renewals = [(); 3].map(|()| through.renew(&request.fence, &request.owner));
+    let renewals = [(); 3].map(|()| through.renew_lock(&request.fence, &request.owner));
     for renewed in futures::future::join_all(renewals).await {
         let error = renewed.unwrap_err();
         assert!(matches!(error, Error::LockServiceUnavailable { .. }), "{error}");
     }
     proxy.resume();
     eventually(CONDITION_TIMEOUT, async || {
-        through.renew(&request.fence, &request.owner).await.is_ok()
+        through.renew_lock(&request.fence, &request.owner).await.is_ok()
     })
     .await;
 }
@@ -138,7 +138,7 @@ async fn unreachable_server_is_named_without_the_password() {
 
     server.kill9();
     for (locks, password) in [(&wrong, "hunter1"), (&right, "hunter2")] {
-        let error = locks.acquire(&request("a")).await.unwrap_err();
+        let error = locks.acquire_lock(&request("a")).await.unwrap_err();
         assert!(matches!(error, Error::LockServiceUnavailable { .. }), "{error}");
         let shown = format!("{error} {error:?} {locks:?}");
         assert!(
@@ -149,7 +149,7 @@ async fn unreachable_server_is_named_without_the_password() {
 
     server.restart().await;
     eventually(CONDITION_TIMEOUT, async || {
-        right.acquire(&request("a")).await.is_ok()
+        right.acquire_lock(&request("a")).await.is_ok()
     })
     .await;
 }
@@ -159,14 +159,14 @@ async fn script_that_the_server_lost_is_sent_again() {
     let server = Redis::start().await;
     let locks = locks(&server.url());
     let request = request("a");
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     let mut connection = server.connect().await;
     let () = redis::cmd("SCRIPT")
         .arg("FLUSH")
         .query_async(&mut connection)
         .await
         .unwrap();
-    locks.renew(&request.fence, &request.owner).await.unwrap();
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
     assert!(!connection.exists::<_, bool>(LOCK_KEY).await.unwrap());
 }

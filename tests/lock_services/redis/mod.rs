@@ -14,13 +14,13 @@ use std::time::Duration;
 use fencegate::{
     FenceName,
     internal::{
-        lock::{LockRequest, LockServiceAdmin, redis::RedisLocks},
+        lock::{LockRequest, redis::RedisLocks},
         token::LockOwner,
     },
 };
 use redis::aio::MultiplexedConnection;
 
-use crate::support::eventually::CONDITION_TIMEOUT;
+use crate::support::{LockCalls, eventually::CONDITION_TIMEOUT};
 
 /// A TTL that outlasts every test: a lock that is left behind stays.
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -52,7 +52,7 @@ fn locks(url: &str) -> RedisLocks {
 
 async fn is_free(locks: &RedisLocks, fence: &str) -> bool {
     locks
-        .status(&name(fence))
+        .lock_status(&name(fence))
         .await
         .is_ok_and(|status| status.holder.is_none())
 }

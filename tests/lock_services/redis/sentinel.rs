@@ -2,12 +2,12 @@
 
 use std::{collections::HashMap, path::Path, process::Command};
 
-use fencegate::{Error, internal::lock::LockService};
+use fencegate::Error;
 use redis::{AsyncCommands, FromRedisValue, RedisResult};
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, locks, request, script_calls};
 use crate::support::{
-    Process, Proxy, Redis,
+    LockCalls, Process, Proxy, Redis,
     certificates::{url_parameters, write_certificates},
     eventually, folder, installed_programs,
     ports::Port,
@@ -71,7 +71,7 @@ async fn replicated_lock_outlives_a_failover() {
     let hanging = format!("{},", proxy.addr()).repeat(3);
     let locks = locks(&format!("redis+sentinel://{hanging}127.0.0.1:{number}/main"));
     let request = request("a");
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     let mut connection = replica.connect().await;
     eventually(CONDITION_TIMEOUT, async || {
         connection.exists::<_, bool>(LOCK_KEY).await.unwrap()
@@ -79,14 +79,17 @@ async fn replicated_lock_outlives_a_failover() {
     .await;
 
     master.kill9();
-    let error = locks.renew(&request.fence, &request.owner).await.unwrap_err();
+    let error = locks
+        .renew_lock(&request.fence, &request.owner)
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::LockServiceUnavailable { .. }), "{error}");
     ask_sentinel::<()>(number, "FAILOVER").await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {
-        locks.renew(&request.fence, &request.owner).await.is_ok()
+        locks.renew_lock(&request.fence, &request.owner).await.is_ok()
     })
     .await;
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
     // The promotion closed the connection.
     let mut connection = replica.connect().await;
     assert!(!connection.exists::<_, bool>(LOCK_KEY).await.unwrap());
@@ -112,7 +115,10 @@ async fn sentinel_and_master_get_their_logins_and_the_certificates() {
         url_parameters(folder.path())
     ));
     let request = request("a");
-    eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
+    eventually(CONDITION_TIMEOUT, async || {
+        locks.acquire_lock(&request).await.is_ok()
+    })
+    .await;
     let mut list = redis::cmd("CLIENT");
     let clients: String = list
         .arg("LIST")
@@ -140,6 +146,6 @@ async fn acquisition_waits_for_the_server_that_takes_over() {
         let promote = promote.arg("NO").arg("ONE");
         promote.exec_async(&mut connection.clone()).await.unwrap();
     };
-    let (acquired, ()) = tokio::join!(locks.acquire(&request), promoted);
+    let (acquired, ()) = tokio::join!(locks.acquire_lock(&request), promoted);
     acquired.unwrap();
 }

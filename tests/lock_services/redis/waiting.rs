@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use fencegate::internal::lock::{LockService, LockServiceAdmin, redis::RedisLocks};
+use fencegate::internal::lock::{LockServiceAdmin, redis::RedisLocks};
 
 use super::{CONDITION_TIMEOUT, locks, request, waiting};
-use crate::support::{Proxy, Redis, eventually};
+use crate::support::{LockCalls, Proxy, Redis, eventually};
 
 /// Polling alone takes 90 ms on average. On a busy machine, the median needs more measurements.
 async fn assert_at_once(measure: impl AsyncFn() -> Duration) {
@@ -24,12 +24,12 @@ async fn expired_lock_is_acquired_at_once() {
     assert_at_once(async || {
         let mut expiring = request("a");
         expiring.ttl = Duration::from_millis(700);
-        let lock = one.acquire(&expiring).await.unwrap();
+        let lock = one.acquire_lock(&expiring).await.unwrap();
         let next = waiting("a");
-        other.acquire(&next).await.unwrap();
+        other.acquire_lock(&next).await.unwrap();
         assert!(lock.term.deadline.has_passed());
         let delay = lock.term.deadline.elapsed();
-        other.release(&next.fence, &next.owner).await.unwrap();
+        other.release_lock(&next.fence, &next.owner).await.unwrap();
         delay
     })
     .await;
@@ -41,20 +41,20 @@ async fn lock_released_by_another_process_is_acquired_at_once() {
     let (one, other) = (locks(&server.url()), locks(&server.url()));
     assert_at_once(async || {
         let (held, next) = (request("a"), waiting("a"));
-        one.acquire(&held).await.unwrap();
+        one.acquire_lock(&held).await.unwrap();
         let (acquired, released) = tokio::join!(
             async {
-                other.acquire(&next).await.unwrap();
+                other.acquire_lock(&next).await.unwrap();
                 Instant::now()
             },
             async {
                 // Until the pauses between two attempts are long.
                 tokio::time::sleep(Duration::from_millis(700)).await;
-                one.release(&held.fence, &held.owner).await.unwrap();
+                one.release_lock(&held.fence, &held.owner).await.unwrap();
                 Instant::now()
             }
         );
-        other.release(&next.fence, &next.owner).await.unwrap();
+        other.release_lock(&next.fence, &next.owner).await.unwrap();
         acquired.saturating_duration_since(released)
     })
     .await;
@@ -70,18 +70,18 @@ async fn waiters_dropped_at_random_leave_no_lock() {
         waiters.spawn(async move {
             let timeout = Duration::from_micros(i * 7919 % 500_000);
             let request = waiting("a");
-            if let Ok(acquired) = tokio::time::timeout(timeout, locks.acquire(&request)).await {
+            if let Ok(acquired) = tokio::time::timeout(timeout, locks.acquire_lock(&request)).await {
                 acquired.unwrap();
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                locks.renew(&request.fence, &request.owner).await.unwrap();
-                locks.release(&request.fence, &request.owner).await.unwrap();
+                locks.renew_lock(&request.fence, &request.owner).await.unwrap();
+                locks.release_lock(&request.fence, &request.owner).await.unwrap();
             }
         });
     }
     while let Some(waiter) = waiters.join_next().await {
         waiter.unwrap();
     }
-    one.acquire(&waiting("a")).await.unwrap();
+    one.acquire_lock(&waiting("a")).await.unwrap();
 }
 
 /// As during a planned failover. The pause outlasts the search for a faster connection.
@@ -89,11 +89,11 @@ async fn waiters_dropped_at_random_leave_no_lock() {
 async fn acquisition_waits_while_the_server_pauses_writes() {
     let server = Redis::start().await;
     let locks = locks(&server.url());
-    locks.acquire(&request("first")).await.unwrap();
+    locks.acquire_lock(&request("first")).await.unwrap();
     let mut pause = redis::cmd("client");
     pause.arg(&["pause", "3000", "write"]);
     pause.exec_async(&mut server.connect().await).await.unwrap();
-    locks.acquire(&waiting("a")).await.unwrap();
+    locks.acquire_lock(&waiting("a")).await.unwrap();
 }
 
 /// Waits for `a` in a runtime that ends when `event` has happened.
@@ -106,7 +106,7 @@ fn wait_in_own_runtime(locks: &RedisLocks, event: impl AsyncFnOnce()) {
     runtime.block_on(async {
         tokio::select! {
             biased;
-            ended = locks.acquire(&request) => panic!("{ended:?}"),
+            ended = locks.acquire_lock(&request) => panic!("{ended:?}"),
             () = event() => {}
         }
     });
@@ -123,7 +123,7 @@ fn runtime_that_ends_takes_no_connection_with_it() {
     wait_in_own_runtime(&locks, async || {});
     proxy.resume();
     runtime.block_on(eventually(CONDITION_TIMEOUT, async || {
-        locks.acquire(&waiting("a")).await.is_ok()
+        locks.acquire_lock(&waiting("a")).await.is_ok()
     }));
     wait_in_own_runtime(&locks, async || {
         tokio::time::sleep(Duration::from_millis(50)).await

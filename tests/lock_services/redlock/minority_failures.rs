@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use fencegate::internal::lock::{LockService, LockServiceAdmin};
 use redis::AsyncCommands;
 
 use super::{
     CONDITION_TIMEOUT, acquire_and_release, assert_held, assert_lost, assert_unavailable, durable, has_lock,
     locks, proxied, proxies, request, waiting,
 };
-use crate::support::eventually;
+use crate::support::{LockCalls, eventually};
 
 #[tokio::test]
 async fn two_of_five_servers_may_be_down() {
@@ -18,11 +17,11 @@ async fn two_of_five_servers_may_be_down() {
         down.iter().for_each(|index| servers[*index].kill9());
         let (one, other) = (locks(&servers), locks(&servers));
         let held = request("a");
-        one.acquire(&held).await.unwrap();
-        assert_held(other.acquire(&request("a")).await);
-        other.renew(&held.fence, &held.owner).await.unwrap();
-        other.release(&held.fence, &held.owner).await.unwrap();
-        assert_lost(one.renew(&held.fence, &held.owner).await);
+        one.acquire_lock(&held).await.unwrap();
+        assert_held(other.acquire_lock(&request("a")).await);
+        other.renew_lock(&held.fence, &held.owner).await.unwrap();
+        other.release_lock(&held.fence, &held.owner).await.unwrap();
+        assert_lost(one.renew_lock(&held.fence, &held.owner).await);
         for index in down {
             servers[index].restart().await;
         }
@@ -35,12 +34,12 @@ async fn lock_outlives_each_server_in_turn() {
     let locks = locks(&servers);
     let mut held = request("a");
     held.label = "worker-7".into();
-    locks.acquire(&held).await.unwrap();
+    locks.acquire_lock(&held).await.unwrap();
     for server in &mut servers {
         server.kill9();
-        locks.renew(&held.fence, &held.owner).await.unwrap();
-        assert_held(locks.acquire(&request("a")).await);
-        let holder = locks.status(&held.fence).await.unwrap().holder.unwrap();
+        locks.renew_lock(&held.fence, &held.owner).await.unwrap();
+        assert_held(locks.acquire_lock(&request("a")).await);
+        let holder = locks.lock_status(&held.fence).await.unwrap().holder.unwrap();
         assert_eq!((holder.label.as_str(), holder.is_external), ("worker-7", false));
         server.restart().await;
     }
@@ -51,21 +50,21 @@ async fn minority_grants_nothing_and_keeps_nothing() {
     let mut servers = durable(3).await;
     let locks = locks(&servers);
     let held = request("held");
-    locks.acquire(&held).await.unwrap();
+    locks.acquire_lock(&held).await.unwrap();
     for up in 0..3 {
         for down in (0..3).filter(|down| *down != up) {
             servers[down].kill9();
         }
-        assert_unavailable(locks.acquire(&request("a")).await);
-        assert_unavailable(locks.renew(&held.fence, &held.owner).await);
-        assert_unavailable(locks.status(&held.fence).await);
+        assert_unavailable(locks.acquire_lock(&request("a")).await);
+        assert_unavailable(locks.renew_lock(&held.fence, &held.owner).await);
+        assert_unavailable(locks.lock_status(&held.fence).await);
         eventually(CONDITION_TIMEOUT, async || !has_lock(&servers[up], "a").await).await;
         for down in (0..3).filter(|down| *down != up) {
             servers[down].restart().await;
         }
     }
-    locks.renew(&held.fence, &held.owner).await.unwrap();
-    locks.acquire(&request("a")).await.unwrap();
+    locks.renew_lock(&held.fence, &held.owner).await.unwrap();
+    locks.acquire_lock(&request("a")).await.unwrap();
 }
 
 #[tokio::test]
@@ -89,8 +88,8 @@ async fn slow_or_silent_server_delays_no_client() {
                 // Requests of the time before can still arrive, so each has its own fence.
                 let mut request = request(&uuid::Uuid::new_v4().to_string());
                 request.ttl = known_ttl;
-                locks.acquire(&request).await.unwrap();
-                locks.release(&request.fence, &request.owner).await.unwrap();
+                locks.acquire_lock(&request).await.unwrap();
+                locks.release_lock(&request.fence, &request.owner).await.unwrap();
             }
             // Ten calls that waited for that server would take ten seconds.
             assert!(
@@ -115,16 +114,16 @@ async fn dropped_acquisition_leaves_no_lock() {
     acquire_and_release(&locks).await;
     for timeout in (0..40).map(|step| Duration::from_micros(step * 100)) {
         let request = waiting("a");
-        if let Ok(acquired) = tokio::time::timeout(timeout, locks.acquire(&request)).await {
+        if let Ok(acquired) = tokio::time::timeout(timeout, locks.acquire_lock(&request)).await {
             acquired.unwrap();
-            locks.release(&request.fence, &request.owner).await.unwrap();
+            locks.release_lock(&request.fence, &request.owner).await.unwrap();
         }
     }
     for proxy in &proxies {
         proxy.pause_replies();
     }
     let unanswered = request("a");
-    let acquisition = tokio::time::timeout(Duration::from_millis(50), locks.acquire(&unanswered));
+    let acquisition = tokio::time::timeout(Duration::from_millis(50), locks.acquire_lock(&unanswered));
     assert!(acquisition.await.is_err());
     for server in &servers {
         eventually(CONDITION_TIMEOUT, async || !has_lock(server, "a").await).await;
@@ -143,9 +142,9 @@ async fn acquisition_whose_answers_were_lost_is_repeated() {
         .map(|proxy| proxy.cut_on_request(is_about_a))
         .collect();
     let request = request("a");
-    locks.acquire(&request).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
     futures::future::join_all(answers_lost).await;
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,7 +156,7 @@ async fn contenders_take_turns() {
         tokio::spawn(async move {
             for _ in 0..10 {
                 let request = waiting("a");
-                locks.acquire(&request).await.unwrap();
+                locks.acquire_lock(&request).await.unwrap();
                 assert_eq!(
                     holders.fetch_add(1, std::sync::atomic::Ordering::SeqCst),
                     0,
@@ -165,7 +164,7 @@ async fn contenders_take_turns() {
                 );
                 tokio::task::yield_now().await;
                 holders.fetch_sub(1, std::sync::atomic::Ordering::SeqCst);
-                locks.release(&request.fence, &request.owner).await.unwrap();
+                locks.release_lock(&request.fence, &request.owner).await.unwrap();
             }
         })
     });
@@ -183,7 +182,7 @@ async fn vote_that_another_client_gives_back_is_no_holder() {
     servers[2].kill9();
     let mut first = servers[0].connect().await;
     let () = first.pset_ex("fencegate/locks/split", "other", 50).await.unwrap();
-    locks.acquire(&request("split")).await.unwrap();
+    locks.acquire_lock(&request("split")).await.unwrap();
 }
 
 #[tokio::test]
@@ -193,5 +192,5 @@ async fn lock_on_the_last_server_is_no_holder() {
     let () = first.set("fencegate/locks/a", "left behind").await.unwrap();
     servers[1].kill9();
     servers[2].kill9();
-    assert_unavailable(locks(&servers).acquire(&request("a")).await);
+    assert_unavailable(locks(&servers).acquire_lock(&request("a")).await);
 }

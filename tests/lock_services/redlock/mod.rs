@@ -8,14 +8,14 @@ use std::time::Duration;
 use fencegate::{
     Error,
     internal::{
-        lock::{LockRequest, LockService, redlock::Redlock},
+        lock::{LockRequest, redlock::Redlock},
         token::LockOwner,
     },
 };
 use futures::future::join_all;
 use redis::AsyncCommands;
 
-use crate::support::{Proxy, Redis, eventually::CONDITION_TIMEOUT};
+use crate::support::{LockCalls, Proxy, Redis, eventually::CONDITION_TIMEOUT};
 
 /// A TTL that outlasts every test: a lock that is left behind stays.
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -59,8 +59,8 @@ fn waiting(fence: &str) -> LockRequest {
 
 async fn acquire_and_release(locks: &Redlock) {
     let request = waiting("a");
-    locks.acquire(&request).await.unwrap();
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.acquire_lock(&request).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
 }
 
 /// Whether a server has the lock of a fence.

@@ -3,6 +3,7 @@
 use futures::future::join_all;
 
 use super::{lost_responses::creates, *};
+use crate::support::LockCalls;
 
 const SHORT_TTL: Duration = Duration::from_secs(4);
 
@@ -27,7 +28,7 @@ async fn concurrent_adoptions_keep_the_number_and_the_position() {
             renewed.unwrap();
         }
     }
-    let status = service(&processes[0]).status(&fence()).await.unwrap();
+    let status = service(&processes[0]).lock_status(&fence()).await.unwrap();
     let holder = status.holder.unwrap();
     assert_eq!(holder.number, Some(held.token.number()));
     assert_eq!(holder.label, "worker-7");

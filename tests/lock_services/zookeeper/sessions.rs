@@ -1,6 +1,7 @@
 //! Sessions are shared by locks, and no lock outlives its session.
 
 use super::*;
+use crate::support::LockCalls;
 
 #[tokio::test]
 async fn locks_share_a_session_and_expire_independently() {
@@ -189,7 +190,7 @@ async fn session_with_many_waiters_survives_a_disconnect() {
     }
     let last = fence(FENCE_COUNT - 1);
     eventually(CONDITION_TIMEOUT, async || {
-        service(&holder).status(&last).await.unwrap().waiting == Some(1)
+        service(&holder).lock_status(&last).await.unwrap().waiting == Some(1)
     })
     .await;
     for _ in 0..2 {

@@ -1,12 +1,12 @@
 //! TLS with client certificates, and logins that change.
 
 use fencegate::internal::{
-    lock::{LockRequest, LockService, zookeeper::ZookeeperLocks},
+    lock::{LockRequest, zookeeper::ZookeeperLocks},
     token::LockOwner,
 };
 
 use super::*;
-use crate::support::folder;
+use crate::support::{LockCalls, folder};
 
 fn request() -> LockRequest {
     LockRequest::new("f".parse().unwrap(), LockOwner::from([7; 32]), LONG_TTL)
@@ -35,18 +35,18 @@ async fn client_and_server_check_their_certificates() {
     .await;
     // As on a busy machine, the session's handshake takes longer than any request may.
     server.stop();
-    let (acquired, ()) = tokio::join!(locks.acquire(&request), async {
+    let (acquired, ()) = tokio::join!(locks.acquire_lock(&request), async {
         tokio::time::sleep(Duration::from_secs(6)).await;
         server.cont();
     });
     acquired.unwrap();
-    locks.renew(&request.fence, &request.owner).await.unwrap();
+    locks.renew_lock(&request.fence, &request.owner).await.unwrap();
     let servers = locks.servers().await;
     assert_eq!(
         servers[0].facts.as_ref().unwrap().setting("mode"),
         Some("standalone")
     );
-    locks.release(&request.fence, &request.owner).await.unwrap();
+    locks.release_lock(&request.fence, &request.owner).await.unwrap();
 
     std::fs::create_dir(folder.path().join("other")).unwrap();
     write_certificates(&folder.path().join("other"));
@@ -58,7 +58,7 @@ async fn client_and_server_check_their_certificates() {
         format!("zookeeper://{endpoint}"),
     ] {
         let locks = ZookeeperLocks::new(&refused).unwrap();
-        let error = locks.acquire(&request).await.unwrap_err();
+        let error = locks.acquire_lock(&request).await.unwrap_err();
         assert!(
             matches!(error, Error::LockServiceUnavailable { .. }),
             "{refused}: {error}"
@@ -102,19 +102,19 @@ async fn new_password_in_the_file_is_used_and_held_locks_go_on() {
     write_url("first");
     let locks = ZookeeperLocks::new(connect::UrlSource::read(&file).unwrap()).unwrap();
     let held = request_for("held", LONG_TTL);
-    locks.acquire(&held).await.unwrap();
+    locks.acquire_lock(&held).await.unwrap();
 
     let (acl, _) = second.get_acl("/new").await.unwrap();
     first.set_acl("/locks", &acl, None).await.unwrap();
     let in_open_session = request_for("open", LONG_TTL);
-    let error = locks.acquire(&in_open_session).await.unwrap_err();
+    let error = locks.acquire_lock(&in_open_session).await.unwrap_err();
     assert!(error.to_string().contains("check user and password"), "{error}");
     write_url("second");
-    locks.acquire(&in_open_session).await.unwrap();
+    locks.acquire_lock(&in_open_session).await.unwrap();
     let in_new_session = request_for("new", Duration::from_secs(10));
-    locks.acquire(&in_new_session).await.unwrap();
-    locks.renew(&held.fence, &held.owner).await.unwrap();
-    assert!(locks.release(&held.fence, &held.owner).await.unwrap());
+    locks.acquire_lock(&in_new_session).await.unwrap();
+    locks.renew_lock(&held.fence, &held.owner).await.unwrap();
+    assert!(locks.release_lock(&held.fence, &held.owner).await.unwrap());
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn server_that_requires_sasl_is_named_as_the_cause() {
         .await;
     for login in ["", "app:hunter2@"] {
         let locks = ZookeeperLocks::new(&format!("zookeeper://{login}{}", server.endpoint())).unwrap();
-        let error = locks.acquire(&request()).await.unwrap_err().to_string();
+        let error = locks.acquire_lock(&request()).await.unwrap_err().to_string();
         assert!(
             error.contains("such as SASL") && !error.contains("hunter2"),
             "{error}"

@@ -1,5 +1,7 @@
 //! Znodes: names, data and access.
 
+use fencegate::internal::lock::RequestTimeout;
+
 use super::*;
 
 #[tokio::test]
@@ -46,7 +48,12 @@ async fn unused_queue_is_deleted_and_created_again() {
 async fn only_the_holder_of_an_external_lock_is_confirmed() {
     let ensemble = Ensemble::start().await;
     let (locks, session) = (ensemble.process().await, ensemble.session().await);
-    let is_external = async |number| service(&locks).is_external_lock(&fence(), number).await.unwrap();
+    let is_external = async |number| {
+        service(&locks)
+            .is_external_lock(&fence(), number, RequestTimeout::DEFAULT)
+            .await
+            .unwrap()
+    };
     assert!(!is_external(1).await, "there is no lock");
 
     let (first, first_czxid) = create_external_lock(&session).await;

@@ -43,7 +43,7 @@ use super::{
     timeouts::{CONNECT_TIMEOUT, PING_TIMEOUT, POOL_MAX_IDLE_WITHOUT_PING, within},
 };
 use crate::{
-    database::{DatabaseError, queue_deadline},
+    database::{DatabaseError, QueueDeadline},
     server_url::UrlSource,
 };
 
@@ -60,6 +60,8 @@ pub struct PrimaryPool {
     has_logged_in: Arc<AtomicBool>,
     /// Limits how many connections the statements of this clone may use at a time. `None` means no limit.
     share: Option<Arc<Semaphore>>,
+    /// Until when those statements may wait for the share.
+    queue_deadline: QueueDeadline,
     /// The task that runs [`ConnectionShortage::close_idle`], in a pool of one connection.
     _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
     /// Whether `warn_of_small_limit` has requested a check of the connection limit that has not run yet.
@@ -209,21 +211,28 @@ impl PrimaryPool {
         }
     }
 
+    /// Returns a clone with the same share, whose statements may wait for it until this deadline.
+    pub(crate) fn with_queue_deadline(&self, queue_deadline: QueueDeadline) -> Self {
+        Self {
+            queue_deadline,
+            ..self.clone()
+        }
+    }
+
     /// Returns how many statements are using the share of this clone, or zero if it has no share.
     pub(super) fn statements_in_share(&self) -> usize {
         let share = self.share.as_ref();
         share.map_or(0, |share| self.shares().acquisitions - share.available_permits())
     }
 
-    /// Waits for a permit from the share of this clone. Gives up after the pool's timeout, or at the caller's
-    /// [`queue_deadline`] if that is later.
+    /// Waits for a permit from the share of this clone. Gives up after the pool's timeout, or at the clone's
+    /// [`QueueDeadline`] if that is later.
     pub(super) async fn reserve(&self) -> Result<Option<SemaphorePermit<'_>>, DatabaseError> {
         let Some(share) = &self.share else {
             return Ok(None);
         };
         let pool_timeout = self.pool.options().get_acquire_timeout();
-        let permit =
-            tokio::time::timeout(queue_deadline().remaining().max(pool_timeout), share.acquire()).await;
+        let permit = tokio::time::timeout(self.queue_deadline.extend(pool_timeout), share.acquire()).await;
         Ok(permit.map_err(|_| sqlx::Error::PoolTimedOut)?.ok())
     }
 
@@ -499,6 +508,7 @@ impl From<PgPool> for PrimaryPool {
             servers: None,
             has_logged_in: Arc::default(),
             share: None,
+            queue_deadline: QueueDeadline::NONE,
             _close_idle: None,
             is_limit_warning_due: Arc::default(),
             starved: Arc::default(),

@@ -8,6 +8,7 @@ use fencegate::{
     internal::{
         fence::RunRequest,
         lease::{LeaseGrant, LeaseKind},
+        lock::RequestTimeout,
     },
 };
 use futures::{StreamExt, stream};
@@ -25,7 +26,12 @@ async fn begin_unattended(locks: &Locks, time: &str) -> LeaseGrant {
         ttl: Duration::from_millis(100),
         ..AcquireOptions::default()
     };
-    let grant = locks.acquire_grant_as(&fence, LeaseKind::OnceFor(time.into()), options);
+    let grant = locks.acquire_grant_as(
+        &fence,
+        LeaseKind::OnceFor(time.into()),
+        options,
+        RequestTimeout::DEFAULT,
+    );
     grant.await.unwrap().unwrap()
 }
 
@@ -231,7 +237,7 @@ async fn bill(locks: &Locks, pool: &PgPool, time: i64, dies: bool) -> Result<(),
         exactly_once: true,
     };
     let token = match locks
-        .acquire_grant_as(&fence, LeaseKind::OnceFor(run), options)
+        .acquire_grant_as(&fence, LeaseKind::OnceFor(run), options, RequestTimeout::DEFAULT)
         .await?
     {
         Ok(grant) => grant.token,

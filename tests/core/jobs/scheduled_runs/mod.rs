@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use fencegate::{
     AcquireOptions, DatabaseError, Ending, Error, Lease, Locks, Outcome, Run, RunOptions, ScheduledTime,
-    SkipReason, internal::lease::LeaseKind,
+    SkipReason,
+    internal::{lease::LeaseKind, lock::RequestTimeout},
 };
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -142,6 +143,7 @@ async fn run_is_not_overtaken_between_the_releases_of_its_etcd_lock_and_its_toke
         &fence,
         LeaseKind::OnceFor(DAY.parse::<ScheduledTime>().unwrap().into()),
         AcquireOptions::default(),
+        RequestTimeout::DEFAULT,
     );
     let grant = granted.await.unwrap().unwrap();
     let database = locks.fences().database_id().await.unwrap();
@@ -234,6 +236,7 @@ async fn each_time_succeeds_once(backend: &Backend) {
                 &fence,
                 LeaseKind::OnceFor(ScheduledTime::try_from(tick).unwrap().into()),
                 options.clone(),
+                RequestTimeout::DEFAULT,
             );
             let Ok(grant) = granted.await.unwrap() else {
                 return 0;

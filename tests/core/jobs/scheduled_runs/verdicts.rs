@@ -5,8 +5,10 @@ use std::time::Duration;
 use fencegate::{
     AcquireOptions, Ending, Error, Lease, Outcome, Run, RunOptions, SkipReason, SqliteFile, Token,
     internal::{
+        database::QueueDeadline,
         fence::{RunRequest, RunState, Verdict},
         lease::LeaseKind,
+        lock::RequestTimeout,
         store::{Operation, Transaction},
     },
 };
@@ -71,7 +73,12 @@ async fn check_verdict(
         backfill: false,
         exactly_once,
     };
-    let grant = locks.acquire_grant_as(&fence, LeaseKind::OnceFor(run), AcquireOptions::default());
+    let grant = locks.acquire_grant_as(
+        &fence,
+        LeaseKind::OnceFor(run),
+        AcquireOptions::default(),
+        RequestTimeout::DEFAULT,
+    );
     let token = grant.await.unwrap().unwrap().token;
     for step in steps {
         match step {
@@ -95,7 +102,12 @@ async fn check_verdict(
         let end = locks.end_run(&fence, &token, reported).await.unwrap();
         assert_eq!(end.verdict, expected, "{case}");
     }
-    let is_done = locks.fences().run_state(&fence, run).await.unwrap() == RunState::Done;
+    let is_done = locks
+        .fences()
+        .run_state(&fence, run, QueueDeadline::NONE)
+        .await
+        .unwrap()
+        == RunState::Done;
     let is_in_history = endings(locks).await.pop() == Some(Ending::Released);
     assert_eq!([is_done, is_in_history], [expected.has_succeeded(); 2], "{case}");
     locks.fences().reopen(&fence, run.time).await.unwrap();
