@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 122;
+    revision constant int := 123;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1447,7 +1447,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 122$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 123$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -10090,10 +10090,7 @@ begin
                 perform set_config('lock_timeout', '400ms', true);
                 has_more := false;
                 if target is not null then
-                    -- The CLI also creates this procedure in older schemas.
-                    if to_regproc('fencegate.drop_trigger_batch') is not null then
-                        has_more := fencegate.drop_trigger_batch(target);
-                    end if;
+                    has_more := fencegate.drop_trigger_batch(target);
                     if not has_more then
                         perform fencegate.unprotect(target);
                     end if;

@@ -110,10 +110,7 @@ begin
                 perform set_config('lock_timeout', '400ms', true);
                 has_more := false;
                 if target is not null then
-                    -- The CLI also creates this procedure in older schemas.
-                    if to_regproc('fencegate.drop_trigger_batch') is not null then
-                        has_more := fencegate.drop_trigger_batch(target);
-                    end if;
+                    has_more := fencegate.drop_trigger_batch(target);
                     if not has_more then
                         perform fencegate.unprotect(target);
                     end if;

@@ -317,14 +317,14 @@ async fn upgrade_under_a_lease(baseline: Baseline) {
 
 /// It would refuse if it took one of the release's objects for the user's.
 #[tokio::test]
-async fn schema_is_uninstalled_with_and_without_an_upgrade() {
-    let unchanged = BASELINES.map(|baseline| (baseline, "true"));
-    for (baseline, upgrade) in unchanged.into_iter().chain([(V0_1_1, "fencegate migrate")]) {
+async fn schema_is_uninstalled_after_an_upgrade() {
+    let uninstall = "fencegate uninstall --delete-records --force";
+    for baseline in BASELINES {
         let (server, _session) = baseline.restore().await;
         let mut terminal = Terminal::new();
         terminal.set("DATABASE_URL", &server.url());
-        terminal.run(&format!(
-            "{upgrade} && fencegate uninstall --delete-records --force"
-        ));
+        let error = terminal.fail(1, uninstall);
+        assert!(error.contains("fencegate migrate"), "{baseline:?}: {error}");
+        terminal.run(&format!("fencegate migrate && {uninstall}"));
     }
 }

@@ -2,21 +2,14 @@
 
 use anyhow::bail;
 use clap::Args;
-use fencegate::{
-    DatabaseError,
-    internal::{
-        connect,
-        database::{
-            postgres,
-            schema::{REVISION, source_file},
-        },
-    },
-};
-
-use sqlx::AssertSqlSafe;
+use fencegate::internal::{connect, database::postgres};
+use sqlx::{AssertSqlSafe, Row};
 
 use super::protect::explain;
 use crate::{args::StoreArgs, output::print_line};
+
+const IS_OWNER_QUERY: &str =
+    "select pg_has_role(nspowner, 'usage') from pg_namespace where nspname = 'fencegate'";
 
 #[derive(Args)]
 #[command(
@@ -45,35 +38,18 @@ impl UninstallCommand {
             );
         }
         let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
-        let mut connection = postgres::acquire(&pool).await?;
-        // An older schema lacks the procedure or its parameters, and its list of objects does not know them.
-        // A newer schema keeps its own.
-        let create = sqlx::raw_sql(AssertSqlSafe(format!(
-            "do $create$ begin
-                 if not exists (select from pg_proc p
-                                 where p.pronamespace = to_regnamespace('fencegate')
-                                   and p.proname = 'revision'
-                                   and substring(p.prosrc from '[0-9]+')::int > {}) then
-                     {} {}
-                 end if;
-             end $create$",
-            *REVISION,
-            source_file("install/uninstall.sql"),
-            source_file("install/schema_objects.sql"),
-        )));
-        match create
-            .execute(&mut *connection)
-            .await
-            .map_err(DatabaseError::from)
-        {
-            Err(DatabaseError::NotMigrated(_)) => {
-                return print_line("there is no fencegate in this database");
-            }
-            Err(DatabaseError::NotPermitted(_)) => bail!(
-                "this role may not remove fencegate: connect as a superuser, or as the owner of the schema fencegate and of the protected tables"
-            ),
-            created => created?,
+        let schemas = postgres::rows(&pool, || sqlx::query(IS_OWNER_QUERY)).await?;
+        let Some(schema) = schemas.first() else {
+            return print_line("there is no fencegate in this database");
         };
+        let is_owner: bool = schema.try_get(0)?;
+        if !is_owner {
+            bail!(
+                "this role may not remove fencegate: connect as a superuser, or as the owner of the schema \
+                 fencegate and of the protected tables"
+            );
+        }
+        let mut connection = postgres::acquire(&pool.for_current_schema()).await?;
         // Call the procedure without a prepared statement. Poolers keep those only within a transaction, and
         // the procedure cannot run in one, because it commits.
         let call = format!(
