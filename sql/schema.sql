@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 123;
+    revision constant int := 124;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -214,6 +214,7 @@ as $$
         ('delete_idle_fences', 'idle'),
         ('delivery_key', 'fence,nonce'),
         ('descendants', 'target'),
+        ('diagnose_protections', 'tables'),
         ('done_for', 'fence'),
         ('drop_empty_column', 'titles,cells,index'),
         ('drop_trigger_batch', 'target'),
@@ -348,6 +349,7 @@ as $$
         ('protected_table', null),
         ('protection_of', 'target'),
         ('protection_problems', 'tables'),
+        ('protection_remedies', ''),
         ('protections', ''),
         ('prune_history', 'fence,outcome,all_fences'),
         ('prune_rejections', 'keep'),
@@ -1422,6 +1424,11 @@ create table if not exists fencegate.copied_refusal (
 
 comment on table fencegate.copied_refusal is 'The latest write that each protected table has refused.';
 $file$)
+,(20270109000000, 'drop examine protections',
+  'c9e06beae80c4b4de4630eb6557cab314941211fe33f9e97735a9ad4e5088789ef7168277e024d49a7175a66d8671e43', $file$
+-- This function gains a column, which `create or replace` cannot add. No client calls it.
+drop function if exists fencegate.examine_protections(oid[]);
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1447,7 +1454,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 123$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 124$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -5075,16 +5082,82 @@ begin atomic
 end;
 $file$;
 
--- sql/protections/protection_problems.sql
+-- sql/protections/renew_protections.sql
 execute $file$
--- Returns the rows of fencegate.broken_protections for these tables.
+-- Replaces the triggers of earlier versions, and those of a copy, on the tables that this role owns, and
+-- warns of the others. `migrate` calls it. Not in a transaction block, unless `timeout` is zero:
+--
+--   call fencegate.renew_protections();
+--
+-- It tries again until the timeout while other transactions use a table. Writers queue behind each attempt:
+-- see fencegate.longest_lock_wait. With a timeout of zero, all tables stay locked until the caller commits,
+-- so it then leaves out the fencegate.slow_protections, which are safe.
+create or replace procedure fencegate.renew_protections(timeout interval default '10 s')
+    language plpgsql
+as $$
+declare
+    give_up timestamptz := clock_timestamp() + timeout;
+    present text := current_setting('lock_timeout');
+    patience text := case when timeout > '0' then extract(epoch from fencegate.longest_lock_wait()) || 's'
+                          else '1ms' end;
+    old record;
+    problem text;
+    is_busy boolean;
+begin
+    for old in
+        select distinct on (o.relation) o.*, o.relation::text as name, c.relowner::regrole as owner
+          from (select *, 'of a copy, which replicated writes can get past' as kind
+                  from fencegate.copied_protections()
+                union all
+                select *, 'of an earlier version, which stale writes can get past'
+                  from fencegate.outdated_protections()
+                union all
+                select *, 'of an earlier version, which write many rows more slowly'
+                  from fencegate.slow_protections() where timeout > '0') o
+          join pg_catalog.pg_class c on c.oid = o.relation
+         order by o.relation, o.kind
+    loop
+        loop
+            problem := null;
+            is_busy := false;
+            begin
+                perform set_config('lock_timeout', patience, true);
+                perform fencegate.create_triggers(old.relation, old.fence, old.fence_column, old.mode, old.operations);
+                perform set_config('lock_timeout', present, true);
+            exception
+                when lock_not_available or deadlock_detected then
+                    is_busy := true;
+                    problem := 'other transactions use it';
+                when sqlstate 'ZF003' then
+                    problem := 'its schema is protected, so this needs the token of the schema''s fence';
+                when insufficient_privilege or undefined_column or wrong_object_type then
+                    problem := sqlerrm;
+            end;
+            exit when timeout <= '0';
+            commit;
+            exit when not is_busy or clock_timestamp() > give_up;
+            perform pg_sleep(0.5);
+        end loop;
+        if problem is not null then
+            raise warning '% keeps the triggers %: %. As %, run: call fencegate.renew_protections()',
+                old.name, old.kind, problem, old.owner;
+        end if;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/protections/diagnose_protections.sql
+execute $file$
+-- Returns the rows of fencegate.examine_protections for these tables, or without an argument for all tables
+-- that are or were protected.
 --
 -- Examining a table is slow, and in a large schema most tables are alike: they have the same kind of
 -- protection, and triggers that differ only in their table and its fence. So one table of each such group is
 -- examined first, and the others only if that one has a problem. A table in a partition tree, or one whose
 -- name or OID has changed, is a group by itself.
-create or replace function fencegate.protection_problems(tables oid[])
-    returns table (relation oid, protected_table text, problem text)
+create or replace function fencegate.diagnose_protections(tables oid[] default null)
+    returns table (relation oid, protected_table text, cause text, problem text)
     language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
     set enable_seqscan = off set plan_cache_mode = force_generic_plan
 as $$
@@ -5093,6 +5166,16 @@ declare
     samples oid[];
     suspects oid[];
 begin
+    if tables is null then
+        tables := array(
+            select t.tgrelid from pg_trigger t where t.tgname = 'fencegate_statement'
+            union
+            select p.relation from fencegate.protected_table p
+            union
+            select c.oid from fencegate.protected_table p
+              join pg_namespace n on n.nspname = p.schema_name
+              join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name);
+    end if;
     select array_agg(g.id), array_agg(g.sample) into ids, samples from (
         select t.id, case when s.shape is null then t.id else min(t.id) over (partition by s.shape) end
           from unnest(tables) t (id)
@@ -5139,14 +5222,10 @@ execute $file$
 create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
 begin atomic
-    select b.protected_table, b.problem from fencegate.protection_problems(array(
-        select t.tgrelid from pg_trigger t where t.tgname = 'fencegate_statement'
-        union
-        select p.relation from fencegate.protected_table p
-        union
-        select c.oid from fencegate.protected_table p
-          join pg_namespace n on n.nspname = p.schema_name
-          join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name)) b;
+    select d.protected_table,
+           concat_ws('; ', d.problem, case when d.cause = 'outdated'
+                                           then 'as its owner, run: call fencegate.renew_protections()' end)
+      from fencegate.diagnose_protections() d;
 end;
 $file$;
 
@@ -5647,9 +5726,12 @@ execute $file$
 -- Decides which of these tables fencegate.broken_protections lists, and reads nothing about other tables.
 -- Each `offset 0` makes Postgres look one table up, where it would otherwise read a whole catalog.
 --
+-- `problem` is for people. Code branches on `cause`, which is `outdated`, `column-dropped`, `column-renamed`,
+-- `trigger-changed`, `replaced-by-table` or `replaced-by-view`.
+--
 -- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
 create or replace function fencegate.examine_protections(tables oid[])
-    returns table (relation oid, protected_table text, problem text)
+    returns table (relation oid, protected_table text, cause text, problem text)
     language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
     set plan_cache_mode = force_generic_plan
 as $$
@@ -5676,16 +5758,16 @@ begin
               where p.fence_column is not null and not fencegate.is_fence_column(p.relation, p.fence_column)
                 and not exists (select from fencegate.own_triggers(p.relation) t
                                  where t.tgname like 'fencegate\_row\_%'))
-    select o.relation::oid, o.relation::text,
-           'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
+    select o.relation::oid, o.relation::text, 'outdated', 'its triggers are from an earlier version'
       from outdated o
     union all
-    select w.relation::oid, w.relation::text,
+    select w.relation::oid, w.relation::text, 'column-dropped',
            format('its fence column %I is gone, so add it again or protect the table by another column',
                   w.fence_column)
       from without_column w
     union all
     select p.relation::oid, p.relation::text,
+           case when r.is_renamed then 'column-renamed' else 'trigger-changed' end,
            case when r.is_renamed
                 then 'its fence column was renamed, and another has its name, so all writes are refused'
                 else 'a trigger was dropped, disabled or replaced' end
@@ -5700,6 +5782,8 @@ begin
      where r.is_renamed or r.is_disabled and p.relation not in (select s.oid from stored s)
     union all
     select p.oid, format('%I.%I', p.schema_name, p.table_name),
+           case when p.relkind = 'v' then 'replaced-by-view'
+                when p.oid <> p.relation then 'replaced-by-table' else 'trigger-changed' end,
            -- A restore changes the OID, too.
            case when p.relkind = 'v' then 'a view has its name now, and no table under the view is protected'
                 when p.oid <> p.relation then 'another table has its name now, or it has lost its triggers'
@@ -6019,6 +6103,44 @@ end;
 $$;
 $file$;
 
+-- sql/protections/unprotect.sql
+execute $file$
+-- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
+-- A table in optional mode, or in a schema of `protect --all-tables`, stays unprotected until
+-- fencegate.protect.
+--
+-- For thousands of partitions, one transaction may lack room for the locks: see fencegate.drop_trigger_batch.
+create or replace function fencegate.unprotect(target regclass) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+declare
+    part regclass;
+    trigger name;
+begin
+    if exists (select from pg_class c where c.oid = target and c.relispartition) then
+        raise exception '% is a partition', target
+            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
+    end if;
+    perform fencegate.remember_exemption(n.nspname, c.relname)
+       from pg_class c join pg_namespace n on n.oid = c.relnamespace
+      where c.oid = target and c.relkind in ('r', 'p') and pg_has_role(c.relowner, 'usage')
+        and (n.nspname in (select s.name from fencegate.optional_schema s)
+             or (fencegate.protection_of(target)).is_optional);
+    perform fencegate.lock_for_removal(array(
+        select d.relation from fencegate.descendants(target) d
+         where exists (select from fencegate.own_triggers(d.relation))
+           and (select pg_has_role(c.relowner, 'usage') from pg_class c where c.oid = d.relation)
+         order by d.level));
+    for part in select d.relation from fencegate.descendants(target) d loop
+        for trigger in select t.tgname from fencegate.own_triggers(part) t loop
+            execute format('drop trigger %I on %s', trigger, part);
+        end loop;
+        perform fencegate.remember_protection(part, null, null, null, null);
+    end loop;
+end;
+$$;
+$file$;
+
 -- sql/protections/wanted_triggers.sql
 execute $file$
 -- Returns the triggers that protect a table and its present partitions, given the arguments of
@@ -6203,109 +6325,6 @@ as $$
 $$;
 $file$;
 
--- sql/protections/unprotect.sql
-execute $file$
--- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
--- A table in optional mode, or in a schema of `protect --all-tables`, stays unprotected until
--- fencegate.protect.
---
--- For thousands of partitions, one transaction may lack room for the locks: see fencegate.drop_trigger_batch.
-create or replace function fencegate.unprotect(target regclass) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
-as $$
-declare
-    part regclass;
-    trigger name;
-begin
-    if exists (select from pg_class c where c.oid = target and c.relispartition) then
-        raise exception '% is a partition', target
-            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
-    end if;
-    perform fencegate.remember_exemption(n.nspname, c.relname)
-       from pg_class c join pg_namespace n on n.oid = c.relnamespace
-      where c.oid = target and c.relkind in ('r', 'p') and pg_has_role(c.relowner, 'usage')
-        and (n.nspname in (select s.name from fencegate.optional_schema s)
-             or (fencegate.protection_of(target)).is_optional);
-    perform fencegate.lock_for_removal(array(
-        select d.relation from fencegate.descendants(target) d
-         where exists (select from fencegate.own_triggers(d.relation))
-           and (select pg_has_role(c.relowner, 'usage') from pg_class c where c.oid = d.relation)
-         order by d.level));
-    for part in select d.relation from fencegate.descendants(target) d loop
-        for trigger in select t.tgname from fencegate.own_triggers(part) t loop
-            execute format('drop trigger %I on %s', trigger, part);
-        end loop;
-        perform fencegate.remember_protection(part, null, null, null, null);
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/protections/renew_protections.sql
-execute $file$
--- Replaces the triggers of earlier versions, and those of a copy, on the tables that this role owns, and
--- warns of the others. `migrate` calls it. Not in a transaction block, unless `timeout` is zero:
---
---   call fencegate.renew_protections();
---
--- It tries again until the timeout while other transactions use a table. Writers queue behind each attempt:
--- see fencegate.longest_lock_wait. With a timeout of zero, all tables stay locked until the caller commits,
--- so it then leaves out the fencegate.slow_protections, which are safe.
-create or replace procedure fencegate.renew_protections(timeout interval default '10 s')
-    language plpgsql
-as $$
-declare
-    give_up timestamptz := clock_timestamp() + timeout;
-    present text := current_setting('lock_timeout');
-    patience text := case when timeout > '0' then extract(epoch from fencegate.longest_lock_wait()) || 's'
-                          else '1ms' end;
-    old record;
-    problem text;
-    is_busy boolean;
-begin
-    for old in
-        select distinct on (o.relation) o.*, o.relation::text as name, c.relowner::regrole as owner
-          from (select *, 'of a copy, which replicated writes can get past' as kind
-                  from fencegate.copied_protections()
-                union all
-                select *, 'of an earlier version, which stale writes can get past'
-                  from fencegate.outdated_protections()
-                union all
-                select *, 'of an earlier version, which write many rows more slowly'
-                  from fencegate.slow_protections() where timeout > '0') o
-          join pg_catalog.pg_class c on c.oid = o.relation
-         order by o.relation, o.kind
-    loop
-        loop
-            problem := null;
-            is_busy := false;
-            begin
-                perform set_config('lock_timeout', patience, true);
-                perform fencegate.create_triggers(old.relation, old.fence, old.fence_column, old.mode, old.operations);
-                perform set_config('lock_timeout', present, true);
-            exception
-                when lock_not_available or deadlock_detected then
-                    is_busy := true;
-                    problem := 'other transactions use it';
-                when sqlstate 'ZF003' then
-                    problem := 'its schema is protected, so this needs the token of the schema''s fence';
-                when insufficient_privilege or undefined_column or wrong_object_type then
-                    problem := sqlerrm;
-            end;
-            exit when timeout <= '0';
-            commit;
-            exit when not is_busy or clock_timestamp() > give_up;
-            perform pg_sleep(0.5);
-        end loop;
-        if problem is not null then
-            raise warning '% keeps the triggers %: %. As %, run: call fencegate.renew_protections()',
-                old.name, old.kind, problem, old.owner;
-        end if;
-    end loop;
-end;
-$$;
-$file$;
-
 -- sql/protections/protect.sql
 execute $file$
 -- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
@@ -6439,14 +6458,14 @@ end;
 $$;
 $file$;
 
--- sql/protections/lost_protections.sql
+-- sql/protections/protection_remedies.sql
 execute $file$
--- Lists each table of fencegate.broken_protections once, with the statement that protects it again, and with
--- a warning that says both. `fence` is null if a column names the fence, and in optional mode.
-create or replace function fencegate.lost_protections()
-    returns table (protected_table text, fence text, problem text, remedy text, warning text)
+-- Returns the rows of fencegate.lost_protections, with the `cause` of fencegate.examine_protections instead
+-- of the warning.
+create or replace function fencegate.protection_remedies()
+    returns table (protected_table text, fence text, cause text, problem text, remedy text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
+as $$
     with known (name, target, is_stored, fence, fence_column, mode, operations) as (
         select format('%I.%I', p.schema_name, p.table_name),
                -- A view cannot be protected. If it reads several tables, their owner has to choose.
@@ -6466,27 +6485,37 @@ begin atomic
         union
         select c.relation::text from fencegate.copied_protections() c)
     select distinct on (b.protected_table)
-           b.protected_table, case when p.fence_column is null then p.fence end, r.problem, r.remedy,
+           b.protected_table, case when p.fence_column is null then p.fence end, b.cause, b.problem,
+           case when p.name in (select name from renewable) then 'call fencegate.renew_protections();'
+           else format('select fencegate.protect(%s);', concat_ws(', ',
+               quote_literal(p.target),
+               case when p.fence_column is null then 'fence => ' || quote_literal(p.fence) end,
+               'fence_column => ' || quote_literal(p.fence_column),
+               case when p.fence_column is not null then 'fence_prefix => ' || quote_literal(p.fence) end,
+               'mode => ' || quote_literal(p.mode),
+               case when not p.operations @> '{insert,update,delete}'
+                    then 'operations => ' || quote_literal(array_to_string(p.operations, ', ')) end))
+           end
+      from fencegate.diagnose_protections() b
+      join known p on p.name = b.protected_table
+     order by b.protected_table, p.is_stored desc, b.problem;
+$$;
+$file$;
+
+-- sql/protections/lost_protections.sql
+execute $file$
+-- Lists each table of fencegate.broken_protections once, with the statement that protects it again, and with
+-- a warning that says both. `fence` is null if a column names the fence, and in optional mode.
+create or replace function fencegate.lost_protections()
+    returns table (protected_table text, fence text, problem text, remedy text, warning text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    select r.protected_table, r.fence, r.problem, r.remedy,
            format('%s is not protected any more: %s. If a migration has caused that, see docs/migrations.md, '
                   'or the next one may do the same. If it is intended, call fencegate.unprotect(%L). '
                   'Otherwise run as the table''s owner: %s',
-                  b.protected_table, r.problem, b.protected_table, r.remedy)
-      from fencegate.broken_protections() b
-      join known p on p.name = b.protected_table
-     cross join lateral (
-          -- A problem may end with its own remedy.
-          select split_part(b.problem, ';', 1),
-                 case when p.name in (select name from renewable) then 'call fencegate.renew_protections();'
-                 else format('select fencegate.protect(%s);', concat_ws(', ',
-                     quote_literal(p.target),
-                     case when p.fence_column is null then 'fence => ' || quote_literal(p.fence) end,
-                     'fence_column => ' || quote_literal(p.fence_column),
-                     case when p.fence_column is not null then 'fence_prefix => ' || quote_literal(p.fence) end,
-                     'mode => ' || quote_literal(p.mode),
-                     case when not p.operations @> '{insert,update,delete}'
-                          then 'operations => ' || quote_literal(array_to_string(p.operations, ', ')) end))
-                 end) r (problem, remedy)
-     order by b.protected_table, p.is_stored desc, r.problem;
+                  r.protected_table, r.problem, r.protected_table, r.remedy)
+      from fencegate.protection_remedies() r;
 end;
 $file$;
 
@@ -6599,7 +6628,7 @@ as $$
 begin
     if not exists (select from pg_class c
                     where c.oid = target and c.relkind = 'p' and pg_has_role(c.relowner, 'usage'))
-       or exists (select from fencegate.protection_problems(array[target::oid])) then
+       or exists (select from fencegate.diagnose_protections(array[target::oid])) then
         return false;
     end if;
     -- Lock first, so that the next statement sees a protection that an open transaction is changing.
@@ -6610,7 +6639,7 @@ begin
                               case when p.fence_column is not null then p.fence end)
        from fencegate.present_protections() p
       where p.relation = target and p.mode = 'enforce'
-        and not exists (select from fencegate.protection_problems(array[target::oid]));
+        and not exists (select from fencegate.diagnose_protections(array[target::oid]));
     return found;
 end;
 $$;
@@ -6665,6 +6694,15 @@ begin
     is_optional := arguments = fencegate.trigger_arguments(null, null, 'optional');
 end;
 $$;
+$file$;
+
+-- sql/protections/protection_problems.sql
+execute $file$
+-- Only for the CLI of 0.2.0, during a rolling upgrade.
+create or replace function fencegate.protection_problems(tables oid[])
+    returns table (relation oid, protected_table text, problem text)
+    language sql stable set search_path = pg_catalog, pg_temp
+as $$ select d.relation, d.protected_table, d.problem from fencegate.diagnose_protections(tables) d $$;
 $file$;
 
 -- sql/protections/require_tables_in.sql
@@ -6902,7 +6940,7 @@ begin
              where p.arguments = expected
                and p.operations @> trigger_changes.operations and p.operations <@ trigger_changes.operations)
             and not fencegate.has_slow_triggers(target, mode)
-            and not exists (select from fencegate.protection_problems(array[target::oid]));
+            and not exists (select from fencegate.diagnose_protections(array[target::oid]));
     end if;
     return query
         with wanted as (
@@ -7004,12 +7042,12 @@ as $$
                     or case when p.fence_column is null then p.fence = unfenced_tables.fence collate "C"
                             else unfenced_tables.fence collate "C" ^@ rtrim(p.fence, '/') end)
     ), lost as materialized (
-        select distinct on (p.id) p.*, split_part(b.problem, ';', 1) as problem,
+        select distinct on (p.id) p.*, b.problem,
                p.id in (select o.relation from fencegate.outdated_protections() o
                         union all select c.relation from fencegate.copied_protections() c) as is_outdated
-          from fencegate.protection_problems(array(select r.id from relevant r)) b
+          from fencegate.diagnose_protections(array(select r.id from relevant r)) b
           join relevant p on p.id = b.relation
-         order by p.id, problem
+         order by p.id, b.problem
     ), new (id) as (
         select t::oid from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name,
                fencegate.tables_in_schema(n.oid) t
@@ -10306,7 +10344,9 @@ grant execute on function
     fencegate.may_write(oid, oid),
     fencegate.protect_flags(text, name, text, text[]),
     fencegate.broken_protections(),
+    fencegate.diagnose_protections(oid[]),
     fencegate.protection_problems(oid[]),
+    fencegate.protection_remedies(),
     fencegate.lost_protections(),
     fencegate.protections(),
     fencegate.protection_of(regclass),

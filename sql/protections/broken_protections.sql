@@ -7,12 +7,8 @@
 create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
 begin atomic
-    select b.protected_table, b.problem from fencegate.protection_problems(array(
-        select t.tgrelid from pg_trigger t where t.tgname = 'fencegate_statement'
-        union
-        select p.relation from fencegate.protected_table p
-        union
-        select c.oid from fencegate.protected_table p
-          join pg_namespace n on n.nspname = p.schema_name
-          join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name)) b;
+    select d.protected_table,
+           concat_ws('; ', d.problem, case when d.cause = 'outdated'
+                                           then 'as its owner, run: call fencegate.renew_protections()' end)
+      from fencegate.diagnose_protections() d;
 end;

@@ -1,9 +1,12 @@
 -- Decides which of these tables fencegate.broken_protections lists, and reads nothing about other tables.
 -- Each `offset 0` makes Postgres look one table up, where it would otherwise read a whole catalog.
 --
+-- `problem` is for people. Code branches on `cause`, which is `outdated`, `column-dropped`, `column-renamed`,
+-- `trigger-changed`, `replaced-by-table` or `replaced-by-view`.
+--
 -- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
 create or replace function fencegate.examine_protections(tables oid[])
-    returns table (relation oid, protected_table text, problem text)
+    returns table (relation oid, protected_table text, cause text, problem text)
     language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
     set plan_cache_mode = force_generic_plan
 as $$
@@ -30,16 +33,16 @@ begin
               where p.fence_column is not null and not fencegate.is_fence_column(p.relation, p.fence_column)
                 and not exists (select from fencegate.own_triggers(p.relation) t
                                  where t.tgname like 'fencegate\_row\_%'))
-    select o.relation::oid, o.relation::text,
-           'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
+    select o.relation::oid, o.relation::text, 'outdated', 'its triggers are from an earlier version'
       from outdated o
     union all
-    select w.relation::oid, w.relation::text,
+    select w.relation::oid, w.relation::text, 'column-dropped',
            format('its fence column %I is gone, so add it again or protect the table by another column',
                   w.fence_column)
       from without_column w
     union all
     select p.relation::oid, p.relation::text,
+           case when r.is_renamed then 'column-renamed' else 'trigger-changed' end,
            case when r.is_renamed
                 then 'its fence column was renamed, and another has its name, so all writes are refused'
                 else 'a trigger was dropped, disabled or replaced' end
@@ -54,6 +57,8 @@ begin
      where r.is_renamed or r.is_disabled and p.relation not in (select s.oid from stored s)
     union all
     select p.oid, format('%I.%I', p.schema_name, p.table_name),
+           case when p.relkind = 'v' then 'replaced-by-view'
+                when p.oid <> p.relation then 'replaced-by-table' else 'trigger-changed' end,
            -- A restore changes the OID, too.
            case when p.relkind = 'v' then 'a view has its name now, and no table under the view is protected'
                 when p.oid <> p.relation then 'another table has its name now, or it has lost its triggers'

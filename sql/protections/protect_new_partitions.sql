@@ -6,7 +6,7 @@ as $$
 begin
     if not exists (select from pg_class c
                     where c.oid = target and c.relkind = 'p' and pg_has_role(c.relowner, 'usage'))
-       or exists (select from fencegate.protection_problems(array[target::oid])) then
+       or exists (select from fencegate.diagnose_protections(array[target::oid])) then
         return false;
     end if;
     -- Lock first, so that the next statement sees a protection that an open transaction is changing.
@@ -17,7 +17,7 @@ begin
                               case when p.fence_column is not null then p.fence end)
        from fencegate.present_protections() p
       where p.relation = target and p.mode = 'enforce'
-        and not exists (select from fencegate.protection_problems(array[target::oid]));
+        and not exists (select from fencegate.diagnose_protections(array[target::oid]));
     return found;
 end;
 $$;

@@ -19,7 +19,7 @@ begin
              where p.arguments = expected
                and p.operations @> trigger_changes.operations and p.operations <@ trigger_changes.operations)
             and not fencegate.has_slow_triggers(target, mode)
-            and not exists (select from fencegate.protection_problems(array[target::oid]));
+            and not exists (select from fencegate.diagnose_protections(array[target::oid]));
     end if;
     return query
         with wanted as (

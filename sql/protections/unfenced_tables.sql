@@ -41,12 +41,12 @@ as $$
                     or case when p.fence_column is null then p.fence = unfenced_tables.fence collate "C"
                             else unfenced_tables.fence collate "C" ^@ rtrim(p.fence, '/') end)
     ), lost as materialized (
-        select distinct on (p.id) p.*, split_part(b.problem, ';', 1) as problem,
+        select distinct on (p.id) p.*, b.problem,
                p.id in (select o.relation from fencegate.outdated_protections() o
                         union all select c.relation from fencegate.copied_protections() c) as is_outdated
-          from fencegate.protection_problems(array(select r.id from relevant r)) b
+          from fencegate.diagnose_protections(array(select r.id from relevant r)) b
           join relevant p on p.id = b.relation
-         order by p.id, problem
+         order by p.id, b.problem
     ), new (id) as (
         select t::oid from fencegate.optional_schema s join pg_namespace n on n.nspname = s.name,
                fencegate.tables_in_schema(n.oid) t

@@ -35,11 +35,12 @@ pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTab
 }
 
 pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Vec<LostProtection>, Error> {
-    let query = || sqlx::query("select * from fencegate.lost_protections() order by protected_table");
+    let query = || sqlx::query("select * from fencegate.protection_remedies() order by protected_table");
     let lost = |row: &PgRow| {
         Ok(LostProtection {
             table: row.try_get("protected_table")?,
             fence: row.try_get("fence")?,
+            cause: row.try_get("cause")?,
             problem: row.try_get("problem")?,
             remedy: row.try_get("remedy")?,
         })

@@ -91,7 +91,7 @@ async fn check_protections(report: &mut Report, client: &Client, health: &Gatewa
             Ok(overview) => {
                 for lost in overview.lost_protections {
                     let protect = lost_protections::protect_statement(&lost.remedy);
-                    lost_protections::report(report, &lost.table, &lost.problem, &protect);
+                    lost_protections::report(report, &lost.table, &lost.cause, &lost.problem, &protect);
                 }
                 return;
             }

@@ -9,8 +9,8 @@ use super::report::{
 
 /// Returns the command that protects a table again. A view that has taken its name cannot be protected.
 #[cfg(feature = "postgres")]
-pub fn protect_command(table: &str, problem: Option<&str>, arguments: &[String]) -> String {
-    let is_view = problem.is_some_and(|problem| problem.starts_with("a view"));
+pub fn protect_command(table: &str, cause: Option<&str>, arguments: &[String]) -> String {
+    let is_view = cause == Some("replaced-by-view");
     let target = if is_view { "TABLE_UNDER_THE_VIEW" } else { table };
     let arguments: Vec<_> = arguments.iter().map(|word| shell_word(word)).collect();
     format!("fencegate protect {} {}", shell_word(target), arguments.join(" "))
@@ -21,16 +21,15 @@ pub fn protect_statement(remedy: &str) -> String {
     format!("as the table's owner: {}", remedy.trim_end_matches(';'))
 }
 
-/// `problem` is the text of `fencegate.broken_protections`, and `protect` protects the table again.
-pub fn report(report: &mut Report, table: &str, problem: &str, protect: &str) {
-    // That function has no code for a cause.
-    if problem.contains("all writes are refused") {
+/// `cause` and `problem` are those of `fencegate.examine_protections`. `protect` protects the table again.
+pub fn report(report: &mut Report, table: &str, cause: &str, problem: &str, protect: &str) {
+    if cause == "column-renamed" {
         return report
             .add(Down, format!("{table} cannot be written: {problem}"))
             .why("even the holder of the current token cannot write to it")
             .remedy(format!("with the right column: {protect}"));
     }
-    let effect = if problem.contains("is gone") {
+    let effect = if cause == "column-dropped" {
         "its rows have no fence, so writes can be refused even with the token"
     } else {
         "stale holders can write to it"

@@ -26,7 +26,7 @@ const SCHEMA_QUERY: &str = r#"
 const TABLES_QUERY: &str = "
     with listed as materialized (select t::oid as id from fencegate.tables_in_schema($1::oid) t),
          broken as materialized (
-             select b.relation from fencegate.protection_problems(array(select id from listed)) b),
+             select b.relation from fencegate.diagnose_protections(array(select id from listed)) b),
          -- This examines all schemas, so it runs only if it has something to say.
          lost as materialized (select * from fencegate.lost_protections() where exists (table broken))
     select c.oid, t.name, fencegate.is_exempt(c.oid) as is_exempt, p.is_optional, l.problem, l.remedy,
