@@ -115,7 +115,7 @@ pub async fn replaced_functions(pool: &PrimaryPool) -> Result<Vec<String>, Datab
                              and strpos($2, 'fencegate.' || p.proname || '(') > 0 and strpos($2, p.prosrc) = 0
                            order by 1)",
         )
-        .bind(*REVISION)
+        .bind(REVISION)
         .bind(SCRIPT)
     });
     Ok(row.await?.try_get(0)?)
@@ -136,7 +136,7 @@ pub async fn revoked_functions(pool: &PrimaryPool) -> Result<Vec<String>, Databa
                                   and substring(r.prosrc from '[0-9]+') = $1::text)
                  group by p.proname having not bool_or(has_function_privilege(p.oid, 'execute')) order by 1)",
         )
-        .bind(*REVISION)
+        .bind(REVISION)
         .bind(grants.concat())
     });
     Ok(row.await?.try_get(0)?)

@@ -51,7 +51,7 @@ impl ServerFacts {
     pub(super) fn record_revision(&self, revision: Option<i32>) {
         if let Some(revision) = revision {
             self.has_current_schema
-                .store(revision >= *REVISION, Ordering::Relaxed);
+                .store(revision >= REVISION, Ordering::Relaxed);
         }
     }
 

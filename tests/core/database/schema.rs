@@ -59,7 +59,7 @@ async fn older_script_changes_nothing() {
     let server = Postgres::start().await;
     psql(&server.url(), SCRIPT);
     let older = SCRIPT
-        .replace(&format!(":= {};", *REVISION), &format!(":= {};", *REVISION - 1))
+        .replace(&format!(":= {};", REVISION), &format!(":= {};", REVISION - 1))
         .replace("return sha256(convert_to(token, 'UTF8'))", "return null::bytea");
     assert!(psql(&server.url(), &older).contains("newer than this script"));
     let mut session = Session::open(&server.url()).await;

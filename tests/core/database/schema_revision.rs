@@ -125,9 +125,9 @@ async fn fenced_pool_checks_the_revision_itself() {
     let lease = backend.locks.acquire("f", TTL).await.unwrap();
     let mut session = backend.session().await;
     let pool = PgPool::connect(&backend.url).await.unwrap();
-    set_revision(&mut session, *REVISION - 1).await;
+    set_revision(&mut session, REVISION - 1).await;
     assert_names_migrate(lease.pool(&pool).await);
-    set_revision(&mut session, *REVISION + 1).await;
+    set_revision(&mut session, REVISION + 1).await;
     lease.pool(&pool).await.unwrap();
 }
 
