@@ -10,6 +10,7 @@ pub(crate) mod commit;
 mod connection_errors;
 mod connection_shortage;
 pub(crate) mod direct_session;
+mod name_patterns;
 mod pg_session;
 mod pool_connector;
 mod pool_shares;
@@ -28,6 +29,7 @@ mod timeouts;
 
 pub use self::{
     commit::commit,
+    name_patterns::{LOCAL_NAME_PATTERN, SQL_NAME_PATTERN},
     primary_pool::{PoolSize, PrimaryPool, connect},
     statements::{acquire, begin, begin_without_standby_check, connection_limit, rows, run_alone},
 };

@@ -1,6 +1,7 @@
 //! The query that describes a served table runs after each change of the table. Its work must not grow faster than the
 //! database.
 
+use fencegate::internal::database::postgres::LOCAL_NAME_PATTERN;
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgPool};
 
@@ -23,7 +24,7 @@ async fn plans(pool: &PgPool, table: &str, others: &[String]) -> Vec<Value> {
         let prepare = format!(
             "analyze pg_class, pg_inherits, pg_namespace, pg_attribute, pg_trigger, pg_depend;
              set jit = off; set plan_cache_mode = {mode};
-             prepare {mode} (text, text, text, text[]) as {TABLE_QUERY}"
+             prepare {mode} (text, text, text, text, text[]) as {TABLE_QUERY}"
         );
         sqlx::raw_sql(AssertSqlSafe(prepare))
             .execute(&mut *connection)
@@ -31,7 +32,8 @@ async fn plans(pool: &PgPool, table: &str, others: &[String]) -> Vec<Value> {
             .unwrap();
         let others = others.join(",");
         let explain = format!(
-            "explain (analyze, timing off, format json) execute {mode} ('{table}', 'UTC', 'ISO', '{{{others}}}')"
+            "explain (analyze, timing off, format json)
+             execute {mode} ('{table}', 'UTC', 'ISO', '{LOCAL_NAME_PATTERN}', '{{{others}}}')"
         );
         let explain = sqlx::query_scalar(AssertSqlSafe(explain)).persistent(false);
         let explained: Value = explain.fetch_one(&mut *connection).await.unwrap();
@@ -159,7 +161,11 @@ async fn fingerprint_changes_with_each_dependency_and_with_nothing_else() {
     let mut sql = backend.session().await;
     sql.must(DEPENDENCIES).await;
     sql.must("set role gateway").await;
-    let query = sqlx::query(TABLE_QUERY).bind("invoice").bind("UTC").bind("ISO");
+    let query = sqlx::query(TABLE_QUERY)
+        .bind("invoice")
+        .bind("UTC")
+        .bind("ISO")
+        .bind(LOCAL_NAME_PATTERN);
     let row = query
         .bind(Vec::<String>::new())
         .fetch_one(&mut sql.connection)

@@ -1,9 +1,10 @@
 //! Tables that `protect --all-tables` and `run` leave unprotected on purpose. They are stored by name, so a
 //! table need not exist yet.
 
+use fencegate::internal::database::postgres::SQL_NAME_PATTERN;
 use sqlx::{PgConnection, postgres::types::Oid};
 
-use super::{SQL_NAME_PATTERN, explain};
+use super::explain;
 
 /// Returns the schema and the name that `$1` stands for, with `$2` as the default schema. It is first read as
 /// in SQL, and otherwise literally. If there is no such table, it returns both spellings.

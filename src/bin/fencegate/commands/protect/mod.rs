@@ -13,7 +13,7 @@ use fencegate::{
     internal::{
         database::{
             SqlState,
-            postgres::{self, PrimaryPool},
+            postgres::{self, PrimaryPool, SQL_NAME_PATTERN},
         },
         lease::OuterLeases,
         text::shell_word,
@@ -237,10 +237,6 @@ impl UnprotectCommand {
             })
     }
 }
-
-/// Matches a name that SQL can parse, with or without a schema.
-const SQL_NAME_PATTERN: &str =
-    r#"^("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*))*$"#;
 
 /// Finds a table by its name. The name is first parsed as in SQL, and otherwise taken literally.
 const TABLE_QUERY: &str = r#"

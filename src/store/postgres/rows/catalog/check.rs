@@ -111,7 +111,11 @@ impl Catalog {
             return Ok(HashMap::new());
         }
         let names = database::column(tables, |table| table.sql_name.as_str());
-        let query = || sqlx::query(include_str!("closed_schemas.sql")).bind(&names);
+        let query = || {
+            sqlx::query(include_str!("closed_schemas.sql"))
+                .bind(&names)
+                .bind(database::LOCAL_NAME_PATTERN)
+        };
         let rows = database::rows(&self.pool, query).await?;
         rows.iter()
             .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))

@@ -1,6 +1,7 @@
 -- Describes the functions with the name $1, which is its name in SQL or else its exact spelling.
+-- $4 is `LOCAL_NAME_PATTERN`.
 with recursive spelling (parts, place) as (
-    select case when $1 ~ '^(("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)([.](?!$)|$)){1,2}$' then parse_ident($1) end, 1
+    select case when $1 ~ $4 then parse_ident($1) end, 1
      union all
     select string_to_array($1, '.'), 2
 ), candidate as (

@@ -245,6 +245,7 @@ fn query(query: &'static str, name: &str, settings: &SessionSettings) -> databas
         .bind(name)
         .bind(&settings.time_zone)
         .bind(&settings.date_style)
+        .bind(database::LOCAL_NAME_PATTERN)
 }
 
 /// Returns the message for a table or a function that cannot be served, because it is in the schema of
