@@ -1,6 +1,6 @@
 //! Checks and configures the new sessions of fencegate's own pools. An application's pool skips this.
 
-use sqlx::{AssertSqlSafe, PgConnection, Row, postgres::PgRow};
+use sqlx::{AssertSqlSafe, FromRow, PgConnection, Row};
 
 use super::{
     direct_session,
@@ -20,6 +20,19 @@ pub(super) struct SessionFacts {
     pub(super) waits_for_standby: bool,
     /// The schema's revision, or `None` if the login may not use the schema.
     pub(super) revision: Option<i32>,
+}
+
+/// The row of a new connection's first query.
+#[derive(FromRow)]
+struct FirstRow<'r> {
+    is_standby: bool,
+    login_name: Option<&'r str>,
+    process: i32,
+    has_citus: bool,
+    has_standby: bool,
+    revision: Option<i32>,
+    is_unused: bool,
+    waits_for_standby: bool,
 }
 
 /// An SQL expression for whether many commits wait for a lost standby. A commit that no standby confirms
@@ -82,39 +95,43 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
             return Err(error);
         }
     };
+    // Before the other columns, whose types may differ in another engine.
     check_engine(row.try_get("version")?)?;
+    let first = FirstRow::from_row(&row)?;
     // The standby may lack the last commits.
-    if row.try_get("is_standby")? {
+    if first.is_standby {
         return Err(std::io::Error::other(Standby).into());
     }
-    if row.try_get("has_standby")? {
+    if first.has_standby {
         replication_warning::expect_standby();
         let sample = sqlx::raw_sql(warning_languages::SAMPLE_QUERY).fetch_one(&mut *connection);
         warning_languages::note_sample(sample.await?.try_get(0)?);
     }
-    if row.try_get("has_citus")? {
+    if first.has_citus {
         check_citus_node(connection).await?;
     }
-    let pooler = if configure_if_direct(connection, &row).await? {
+    let pooler = if configure_if_direct(connection, &first).await? {
         Pooler::Absent
     } else {
         pooler::classify(connection).await?
     };
     Ok(SessionFacts {
         pooler,
-        waits_for_standby: row.try_get("waits_for_standby")?,
-        revision: row.try_get("revision")?,
+        waits_for_standby: first.waits_for_standby,
+        revision: first.revision,
     })
 }
 
 /// Makes the [`DIRECT_SESSION_SETTINGS`] if the connection has a session of its own, and returns whether it
-/// has. `first` is the row of its first query.
-async fn configure_if_direct(connection: &mut PgConnection, first: &PgRow) -> Result<bool, sqlx::Error> {
-    let is_unused: bool = first.try_get("is_unused")?;
-    if !is_unused || !direct_session::is_proof(first.try_get("login_name")?) {
+/// has.
+async fn configure_if_direct(
+    connection: &mut PgConnection,
+    first: &FirstRow<'_>,
+) -> Result<bool, sqlx::Error> {
+    if !first.is_unused || !direct_session::is_proof(first.login_name) {
         return Ok(false);
     }
-    let process: i32 = first.try_get("process")?;
+    let process = first.process;
     let settings = format!("{DIRECT_SESSION_SETTINGS} where pg_backend_pid() = {process}");
     let row = sqlx::raw_sql(AssertSqlSafe(settings)).fetch_optional(connection);
     Ok(row.await?.is_some())

@@ -11,7 +11,7 @@ use std::{fmt, time::Duration};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use sqlx::{
-    AssertSqlSafe, PgConnection, Row,
+    AssertSqlSafe, FromRow, PgConnection, Row,
     postgres::{PgRow, types::PgInterval},
     types::Uuid,
 };
@@ -308,9 +308,7 @@ impl Fences for PostgresFences {
                 .bind(to_int(request.held))
                 .bind(database::column(&request.candidates, FenceName::as_str))
         });
-        let row = row.await?;
-        let quota: Option<i32> = row.try_get("quota")?;
-        let free: Vec<String> = row.try_get("free")?;
+        let (quota, free): (Option<i32>, Vec<String>) = FromRow::from_row(&row.await?)?;
         Ok(ShareAdvice {
             quota: quota.and_then(|quota| quota.try_into().ok()),
             free: free
@@ -409,11 +407,10 @@ impl Fences for PostgresFences {
             .bind(fence.as_str())
             .bind(token.expose())
         });
-        let row = row.await?;
-        if !row.try_get::<bool, _>("renewed")? {
+        let (renewed, ttl): (bool, Option<i64>) = FromRow::from_row(&row.await?)?;
+        if !renewed {
             return Err(Error::LeaseLost);
         }
-        let ttl: Option<i64> = row.try_get("ttl_ms")?;
         Ok(ttl.map(|ms| Duration::from_millis(ms.unsigned_abs())))
     }
 
@@ -713,16 +710,11 @@ pub(crate) fn refusal_query<'q>(fence: &'q FenceName, token: &'q TokenDigest) ->
 
 /// Returns the refusal of a token, or `None` if it may write.
 pub(crate) fn refusal(fence: &FenceName, token: &TokenDigest, row: &PgRow) -> Result<Option<Error>, Error> {
-    let Some(reason) = row.try_get::<Option<&str>, _>("reason")? else {
+    let (Some(reason), current) = FromRow::from_row(row)? else {
         return Ok(None);
     };
     let reason = RefusalReason::from_name(reason)?;
-    Ok(Some(refused(
-        fence,
-        token.number,
-        reason,
-        row.try_get("current")?,
-    )))
+    Ok(Some(refused(fence, token.number, reason, current)))
 }
 
 /// Returns the refusal of a token that was not admitted.

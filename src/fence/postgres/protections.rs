@@ -1,6 +1,6 @@
 //! Lists of the protected tables.
 
-use sqlx::{Row, postgres::PgRow};
+use sqlx::FromRow;
 
 use crate::{
     database::postgres as database,
@@ -18,33 +18,16 @@ const ALL_QUERY: &str = r#"
       from fencegate.protections() p, format('%I.%I', p.schema_name, p.table_name) t (name)
      order by 1"#;
 
+const LOST_QUERY: &str = r#"
+    select protected_table as "table", fence, cause, problem, remedy from fencegate.protection_remedies()
+     order by 1"#;
+
 pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTable>, Error> {
     let rows = database::rows(pool, || sqlx::query(ALL_QUERY)).await?;
-    let table = |row: &PgRow| {
-        Ok(ProtectedTable {
-            table: row.try_get("table")?,
-            fence: row.try_get("fence")?,
-            column: row.try_get("column")?,
-            fence_prefix: row.try_get("fence_prefix")?,
-            mode: row.try_get("mode")?,
-            operations: row.try_get("operations")?,
-            is_optional: row.try_get("is_optional")?,
-        })
-    };
-    rows.iter().map(table).collect()
+    Ok(rows.iter().map(FromRow::from_row).collect::<Result<_, _>>()?)
 }
 
 pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Vec<LostProtection>, Error> {
-    let query = || sqlx::query("select * from fencegate.protection_remedies() order by protected_table");
-    let lost = |row: &PgRow| {
-        Ok(LostProtection {
-            table: row.try_get("protected_table")?,
-            fence: row.try_get("fence")?,
-            cause: row.try_get("cause")?,
-            problem: row.try_get("problem")?,
-            remedy: row.try_get("remedy")?,
-        })
-    };
-    let rows = database::rows(pool, query).await?;
-    rows.iter().map(lost).collect()
+    let rows = database::rows(pool, || sqlx::query(LOST_QUERY)).await?;
+    Ok(rows.iter().map(FromRow::from_row).collect::<Result<_, _>>()?)
 }

@@ -1,6 +1,6 @@
 //! The scheduled times of jobs in Postgres: calls of the functions in `sql/jobs/`.
 
-use sqlx::{PgExecutor, PgTransaction, Row, postgres::PgRow};
+use sqlx::{FromRow, PgExecutor, PgTransaction, Row, postgres::PgRow};
 
 use super::{read_time, unexpected};
 use crate::{
@@ -69,10 +69,10 @@ pub(super) async fn end_run(
             .bind(outcome.exit_code())
     });
     let row = row.await?;
-    let has_succeeded = row.try_get::<&str, _>("verdict")? == "succeeded";
-    let was_held = row.try_get::<&str, _>("lease")? == "released";
-    let verdict = Verdict::from_reason(row.try_get("reason")?)
-        .unwrap_or(Verdict::without_reason(has_succeeded, outcome));
+    let (verdict, reason, lease): (&str, _, &str) = FromRow::from_row(&row)?;
+    let has_succeeded = verdict == "succeeded";
+    let was_held = lease == "released";
+    let verdict = Verdict::from_reason(reason).unwrap_or(Verdict::without_reason(has_succeeded, outcome));
     Ok(RunEnd { verdict, was_held })
 }
 

@@ -1,7 +1,7 @@
 //! Idempotency keys, in the transaction of their write. No key is ever in flight, because the file has one
 //! writer at a time.
 
-use sqlx::{Row, SqliteConnection};
+use sqlx::SqliteConnection;
 
 use super::now;
 use crate::{
@@ -36,16 +36,13 @@ pub(super) async fn insert_key(
     if inserted.is_some() {
         return Ok(None);
     }
-    let row = sqlx::query("select fingerprint, written from idempotency_key where scope = $1")
-        .bind(key.scope())
-        .fetch_one(connection)
-        .await?;
-    let written: Vec<(Option<i64>, bool)> =
-        serde_json::from_str(row.try_get("written")?).map_err(unreadable)?;
+    let query = sqlx::query_as("select fingerprint, written from idempotency_key where scope = $1");
+    let (fingerprint, written): (Vec<u8>, String) = query.bind(key.scope()).fetch_one(connection).await?;
+    let written: Vec<(Option<i64>, bool)> = serde_json::from_str(&written).map_err(unreadable)?;
     let written = written
         .into_iter()
         .map(|(version, existed)| WriteResult::new(version.map(Version), existed));
-    replay(transaction, row.try_get("fingerprint")?, written.collect()).map(Some)
+    replay(transaction, &fingerprint, written.collect()).map(Some)
 }
 
 /// Stores the answer with its key.

@@ -83,21 +83,18 @@ impl Store for SqliteStore {
     }
 
     async fn read(&self, fence: &FenceName, key: &RecordKey) -> Result<Option<Record>, StoreError> {
-        let row = sqlx::query(
+        let row = sqlx::query_as(
             "select value, content_type, version, updated_at from record where fence = $1 and key = $2",
         )
         .bind(fence.as_str())
         .bind(key.as_str())
         .fetch_optional(self.file.pool())
         .await?;
-        row.map(|row| {
+        row.map(|(bytes, content_type, version, updated_at)| {
             Ok(Record {
-                value: Value {
-                    bytes: row.try_get("value")?,
-                    content_type: row.try_get("content_type")?,
-                },
-                version: Version(row.try_get("version")?),
-                updated_at: read_time(row.try_get("updated_at")?)?,
+                value: Value { bytes, content_type },
+                version: Version(version),
+                updated_at: read_time(updated_at)?,
             })
         })
         .transpose()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sqlx::{Row, SqliteConnection};
+use sqlx::SqliteConnection;
 use time::OffsetDateTime;
 
 use super::{idempotency, now};
@@ -92,7 +92,7 @@ async fn read(
     id: &RecordId,
     needs_value: bool,
 ) -> Result<RecordState, StoreError> {
-    let row = sqlx::query(
+    let row: Option<(i64, Option<Vec<u8>>, _)> = sqlx::query_as(
         "select version, case when $3 then value end as value, content_type
            from record where fence = $1 and key = $2",
     )
@@ -101,13 +101,11 @@ async fn read(
     .bind(needs_value)
     .fetch_optional(connection)
     .await?;
-    let Some(row) = row else {
+    let Some((version, bytes, content_type)) = row else {
         return Ok(RecordState::default());
     };
-    let bytes: Option<Vec<u8>> = row.try_get("value")?;
-    let content_type = row.try_get("content_type")?;
     Ok(RecordState {
-        version: Some(Version(row.try_get("version")?)),
+        version: Some(Version(version)),
         value: bytes.map(|bytes| Value { bytes, content_type }),
     })
 }

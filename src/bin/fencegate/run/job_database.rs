@@ -18,7 +18,7 @@ use fencegate::{
         url_scheme,
     },
 };
-use sqlx::Row;
+use sqlx::FromRow;
 
 use super::{token_variables::OptionalTables, unfenced_tables::TableRepair};
 use crate::{
@@ -292,20 +292,24 @@ impl JobDatabase {
     /// starts.
     async fn watch(&self, pool: &PrimaryPool, token: Option<&Token>) -> anyhow::Result<WatchedJob> {
         let query = || {
-            sqlx::query("select * from fencegate.watch_job($1, $2)")
-                .bind(self.fence.as_str())
-                .bind(token.map(Token::expose))
+            sqlx::query(
+                "select has_protections, has_optional_tables, has_arrived from fencegate.watch_job($1, $2)",
+            )
+            .bind(self.fence.as_str())
+            .bind(token.map(Token::expose))
         };
         let row = postgres::run_alone(pool, query).await?;
-        let tables = if row.try_get("has_optional_tables")? {
+        let (has_protections, has_optional_tables, has_arrived): (bool, bool, Option<bool>) =
+            FromRow::from_row(&row)?;
+        let tables = if has_optional_tables {
             OptionalTables::Present {
-                awaits_token: row.try_get::<Option<bool>, _>("has_arrived")? == Some(false),
+                awaits_token: has_arrived == Some(false),
             }
         } else {
             OptionalTables::Absent
         };
         Ok(WatchedJob {
-            has_protections: row.try_get("has_protections")?,
+            has_protections,
             tables,
         })
     }
@@ -326,11 +330,12 @@ impl JobLogin {
         let pool = postgres::connect(url, size)?;
         let rows = postgres::rows(&pool, || sqlx::query(LOGIN_QUERY)).await?;
         let row = rows.first().context("no row")?;
+        let (role, may_use, is_read_only, has_optional_tables) = FromRow::from_row(row)?;
         Ok(Self {
-            role: row.try_get("role")?,
-            may_use: row.try_get("may_use")?,
-            is_read_only: row.try_get("is_read_only")?,
-            has_optional_tables: row.try_get("has_optional_tables")?,
+            role,
+            may_use,
+            is_read_only,
+            has_optional_tables,
             pool,
         })
     }

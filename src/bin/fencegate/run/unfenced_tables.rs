@@ -18,10 +18,7 @@ use fencegate::{
         text::shell_word,
     },
 };
-use sqlx::{
-    Row,
-    postgres::{PgRow, types::Oid},
-};
+use sqlx::{FromRow, postgres::types::Oid};
 
 use crate::protection::{self, TableOutcome};
 
@@ -54,7 +51,9 @@ pub struct TableRepair<'a> {
 }
 
 /// A row of [`LIST_QUERY`].
+#[derive(FromRow)]
 struct UnfencedTable {
+    #[sqlx(rename = "relation")]
     oid: Oid,
     name: String,
     problem: String,
@@ -98,12 +97,14 @@ impl TableRepair<'_> {
 
     async fn list(&self) -> Result<Vec<UnfencedTable>, DatabaseError> {
         let mut transaction = postgres::begin_without_standby_check(self.pool).await?;
-        let query = sqlx::query(LIST_QUERY).bind(self.fence.as_str()).bind(self.role);
+        let query = sqlx::query_as(LIST_QUERY)
+            .bind(self.fence.as_str())
+            .bind(self.role);
         let rows = tokio::time::timeout(LIST_TIMEOUT, query.fetch_all(&mut *transaction)).await;
         let rows =
             rows.map_err(|_| DatabaseError::Unavailable("no list of the unprotected tables".into()))??;
         transaction.rollback().await?;
-        Ok(rows.iter().map(UnfencedTable::read).collect::<Result<_, _>>()?)
+        Ok(rows)
     }
 
     /// Returns the error with which Postgres has rejected the protection, if it has.
@@ -124,22 +125,6 @@ impl TableRepair<'_> {
 }
 
 impl UnfencedTable {
-    fn read(row: &PgRow) -> sqlx::Result<Self> {
-        Ok(Self {
-            oid: row.try_get("relation")?,
-            name: row.try_get("name")?,
-            problem: row.try_get("problem")?,
-            is_optional: row.try_get("is_optional")?,
-            is_required: row.try_get("is_required")?,
-            is_owned: row.try_get("is_owned")?,
-            is_view: row.try_get("is_view")?,
-            is_partitioned: row.try_get("is_partitioned")?,
-            owner: row.try_get("owner")?,
-            flags: row.try_get("flags")?,
-            schema_fence: row.try_get("schema_fence")?,
-        })
-    }
-
     fn may_be_repaired(&self) -> bool {
         // A table that has lost enforce mode is not repaired. A new partition is never required.
         self.is_owned && (self.is_optional || self.is_partitioned && !self.is_required)

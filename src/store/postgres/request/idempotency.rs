@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use sqlx::Row;
+use sqlx::FromRow;
 
 use super::{
     request_session::RequestSession,
@@ -36,6 +36,16 @@ pub(crate) struct ResponseSql {
     pub(crate) existed: String,
     pub(crate) inserted_keys: String,
     pub(crate) body: String,
+}
+
+/// A row of `fencegate.stored_answer`.
+#[derive(FromRow)]
+struct StoredAnswer<'r> {
+    fingerprint: &'r [u8],
+    versions: Vec<Option<i64>>,
+    existed: Vec<bool>,
+    inserted_keys: Option<Vec<Option<String>>>,
+    body: Option<String>,
 }
 
 impl<'a> RequestKey<'a> {
@@ -93,19 +103,17 @@ impl<'a> RequestKey<'a> {
         let Some(row) = rows.first() else {
             return Ok(None);
         };
-        let versions: Vec<Option<i64>> = row.try_get("versions")?;
-        let existed: Vec<bool> = row.try_get("existed")?;
-        let keys: Option<Vec<Option<String>>> = row.try_get("inserted_keys")?;
-        let mut keys = keys.into_iter().flatten();
-        let mut bodies = split_bodies(row.try_get("body")?, versions.len())?.into_iter();
-        let written = versions.into_iter().zip(existed);
+        let answer = StoredAnswer::from_row(row)?;
+        let mut keys = answer.inserted_keys.into_iter().flatten();
+        let mut bodies = split_bodies(answer.body, answer.versions.len())?.into_iter();
+        let written = answer.versions.into_iter().zip(answer.existed);
         let written = written.map(|(version, existed)| WriteResult {
             version: version.map(Version),
             existed,
             inserted_key: keys.next().flatten().and_then(|key| key.parse().ok()),
             body: bodies.next().flatten(),
         });
-        let outcome = replay(self.transaction, row.try_get("fingerprint")?, written.collect())?;
+        let outcome = replay(self.transaction, answer.fingerprint, written.collect())?;
         session.commit(&[]).await?;
         Ok(Some(outcome))
     }

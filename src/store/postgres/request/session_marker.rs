@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use sqlx::{PgConnection, Row};
+use sqlx::{FromRow, PgConnection, Row};
 use tokio::time::{sleep, timeout};
 
 use crate::database::postgres::{self as database, PrimaryPool, STATEMENT_TIMEOUT};
@@ -71,10 +71,8 @@ impl SessionMarker {
                from pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())",
         );
         let row = database::within(STATEMENT_TIMEOUT, query.fetch_one(connection)).await?;
-        Ok(Self::Process {
-            pid: row.try_get("pid")?,
-            started: row.try_get("started")?,
-        })
+        let (pid, started) = FromRow::from_row(&row)?;
+        Ok(Self::Process { pid, started })
     }
 
     pub(super) fn random_lock() -> Self {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use sqlx::Row;
+use sqlx::FromRow;
 
 use super::builder::Scope;
 use crate::store::postgres::request::request_session::RequestSession;
@@ -20,11 +20,14 @@ pub(super) async fn read(session: &mut RequestSession, scope: Scope<'_>) -> Resu
     let query = sqlx::query(include_str!("defaults.sql")).bind(&scope.table.identifier);
     let mut defaults = Defaults::new();
     for row in session.fetch(query).await? {
-        let default = ColumnDefault {
-            expression: row.try_get(1)?,
-            is_volatile: row.try_get(2)?,
-        };
-        defaults.insert(row.try_get(0)?, default);
+        let (column, expression, is_volatile) = FromRow::from_row(&row)?;
+        defaults.insert(
+            column,
+            ColumnDefault {
+                expression,
+                is_volatile,
+            },
+        );
     }
     Ok(defaults)
 }

@@ -5,7 +5,7 @@
 //! that repeats its filter therefore repeats a statement, which the session keeps prepared if it has room.
 
 use async_trait::async_trait;
-use sqlx::{Row, postgres::PgRow};
+use sqlx::{FromRow, Row, postgres::PgRow};
 
 use super::{
     Definitions,
@@ -326,9 +326,7 @@ impl<'a> List<'a> {
 
     /// Reads the result of [`Self::select_page`].
     fn page(&self, row: &PgRow) -> Result<RowPage, StoreError> {
-        let objects: Option<&str> = row.try_get(0)?;
-        let has_more: bool = row.try_get(1)?;
-        let is_ambiguous: bool = row.try_get(2)?;
+        let (objects, has_more, is_ambiguous): (Option<&str>, bool, bool) = FromRow::from_row(row)?;
         if is_ambiguous {
             return Err(ambiguous_key().into());
         }

@@ -2,7 +2,7 @@
 //! table need not exist yet.
 
 use fencegate::internal::database::postgres::SQL_NAME_PATTERN;
-use sqlx::{PgConnection, postgres::types::Oid};
+use sqlx::{FromRow, PgConnection, postgres::types::Oid};
 
 use super::explain;
 
@@ -17,7 +17,8 @@ const SPELLINGS_QUERY: &str = r#"
             on n.nspname = case cardinality(s.parts) when 1 then coalesce($2, current_schema)
                                                      when 2 then s.parts[1] end
           left join pg_class c on c.relnamespace = n.oid and c.relname = s.parts[cardinality(s.parts)]::name)
-    select distinct nspname, relname, format('%I.%I', nspname, relname), oid from spelling
+    select distinct nspname as schema, relname as table, format('%I.%I', nspname, relname) as qualified, oid
+      from spelling
      where rank = coalesce((select min(rank) from spelling where oid is not null), rank) order by 3"#;
 
 /// `fencegate.unprotect` would also remove the protection of a child.
@@ -27,6 +28,7 @@ const END_OPTIONAL_MODE: &str = "
                select from fencegate.present_protections() child, fencegate.ancestors(child.relation) parent
                 where parent = $1::oid and child.mode <> 'optional')";
 
+#[derive(FromRow)]
 pub(super) struct TableName {
     pub schema: String,
     table: String,
@@ -46,14 +48,7 @@ pub(super) async fn resolve(
         .bind(name)
         .bind(default_schema)
         .bind(SQL_NAME_PATTERN);
-    let rows = query.fetch_all(connection).await.map_err(explain)?;
-    let table_name = |(schema, table, qualified, oid)| TableName {
-        schema,
-        table,
-        qualified,
-        oid,
-    };
-    Ok(rows.into_iter().map(table_name).collect())
+    query.fetch_all(connection).await.map_err(explain)
 }
 
 /// Stores the exemption, and ends the table's optional mode. Another protection stays.

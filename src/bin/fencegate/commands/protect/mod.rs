@@ -21,8 +21,8 @@ use fencegate::{
 };
 use serde_json::json;
 use sqlx::{
-    PgConnection, Postgres, Row, Transaction,
-    postgres::{PgArguments, PgDatabaseError, PgRow, types::Oid},
+    FromRow, PgConnection, Postgres, Transaction,
+    postgres::{PgArguments, PgDatabaseError, types::Oid},
     query::Query,
 };
 
@@ -222,10 +222,10 @@ impl UnprotectCommand {
                     format!("there is no table {table} yet. If it is created, it stays unprotected")
                 });
         }
-        let row = find_table(&mut transaction, &self.table).await?;
-        let table: String = row.try_get("name")?;
-        let was_protected = row.try_get::<Option<Vec<String>>, _>("arguments")?.is_some();
-        removal::unprotect(&self.shared, &pool, transaction, row.try_get("oid")?, &table).await?;
+        let found = find_table(&mut transaction, &self.table).await?;
+        let table = found.name;
+        let was_protected = found.arguments.is_some();
+        removal::unprotect(&self.shared, &pool, transaction, found.oid, &table).await?;
         self.shared
             .output
             .print(&json!({"table": table, "was_protected": was_protected}), || {
@@ -249,6 +249,16 @@ const TABLE_QUERY: &str = r#"
                case when $1 ~ $2 then to_regclass($1) end,
                to_regclass((select string_agg(quote_ident(part), '.' order by place)
                               from unnest(string_to_array($1, '.')) with ordinality as p (part, place))))"#;
+
+/// A row of [`TABLE_QUERY`].
+#[derive(FromRow)]
+pub struct FoundTable {
+    pub oid: Oid,
+    /// Qualified, and quoted for SQL.
+    name: String,
+    /// The arguments of its protection's trigger, if it is protected.
+    arguments: Option<Vec<String>>,
+}
 
 /// Lists tables of this name in all schemas.
 const SAME_NAME_QUERY: &str = r#"
@@ -295,24 +305,24 @@ async fn execute<'q>(
     table: &str,
     statement: impl FnOnce(Oid) -> Query<'q, Postgres, PgArguments>,
 ) -> anyhow::Result<(String, Option<String>)> {
-    let row = find_table(&mut transaction, table).await?;
-    statement(row.try_get("oid")?)
+    let table = find_table(&mut transaction, table).await?;
+    statement(table.oid)
         .execute(&mut *transaction)
         .await
         .map_err(explain)?;
     postgres::commit(transaction).await?;
-    let protected_by = match row.try_get::<Option<Vec<String>>, _>("arguments")?.as_deref() {
+    let protected_by = match table.arguments.as_deref() {
         Some([_, _, mode, ..]) if mode == "optional" => Some(ANY_FENCE.to_owned()),
         Some([_, source, _, prefix, ..]) => Some(describe_source(source, prefix)),
         _ => None,
     };
-    Ok((row.try_get("name")?, protected_by))
+    Ok((table.name, protected_by))
 }
 
-/// Finds a table, and returns its row of `TABLE_QUERY`.
-pub async fn find_table(connection: &mut PgConnection, name: &str) -> anyhow::Result<PgRow> {
-    if let Some(row) = lookup_table(connection, name).await? {
-        return Ok(row);
+/// Finds a table, or fails with the tables that the user may have meant.
+pub async fn find_table(connection: &mut PgConnection, name: &str) -> anyhow::Result<FoundTable> {
+    if let Some(table) = lookup_table(connection, name).await? {
+        return Ok(table);
     }
     let tables = same_name_tables(connection, name).await?;
     if tables.is_empty() {
@@ -325,8 +335,8 @@ pub async fn find_table(connection: &mut PgConnection, name: &str) -> anyhow::Re
     )
 }
 
-async fn lookup_table(connection: &mut PgConnection, name: &str) -> anyhow::Result<Option<PgRow>> {
-    let query = sqlx::query(TABLE_QUERY).bind(name).bind(SQL_NAME_PATTERN);
+async fn lookup_table(connection: &mut PgConnection, name: &str) -> anyhow::Result<Option<FoundTable>> {
+    let query = sqlx::query_as(TABLE_QUERY).bind(name).bind(SQL_NAME_PATTERN);
     query.fetch_optional(connection).await.map_err(explain)
 }
 

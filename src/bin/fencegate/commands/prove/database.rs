@@ -13,7 +13,7 @@ use fencegate::{
 };
 use serde::Deserialize;
 use sqlx::{
-    AssertSqlSafe, Postgres, Row,
+    AssertSqlSafe, Postgres,
     pool::PoolConnection,
     postgres::{PgListener, types::Oid},
 };
@@ -298,9 +298,9 @@ impl TestDatabase {
     pub async fn create_triggers(&mut self, names: &[String]) -> anyhow::Result<()> {
         let mut chosen: Vec<Oid> = Vec::new();
         for name in names {
-            chosen.push(find_table(&mut self.triggers, name).await?.try_get("oid")?);
+            chosen.push(find_table(&mut self.triggers, name).await?.oid);
         }
-        let tables = sqlx::query(TABLES_QUERY)
+        let tables: Vec<(Oid, String)> = sqlx::query_as(TABLES_QUERY)
             .bind(chosen)
             .fetch_all(&mut *self.triggers)
             .await?;
@@ -313,9 +313,9 @@ impl TestDatabase {
             "set lock_timeout = '5s'; set client_min_messages = warning; {}",
             include_str!("triggers.sql")
         );
-        for table in &tables {
-            statements += table.try_get("triggers")?;
-            self.tables.push(table.try_get::<Oid, _>("oid")?.0.cast_signed());
+        for (oid, triggers) in &tables {
+            statements += triggers;
+            self.tables.push(oid.0.cast_signed());
         }
         let created = sqlx::raw_sql(AssertSqlSafe(statements))
             .execute(&mut *self.triggers)
