@@ -10,7 +10,6 @@ use crate::{
 };
 
 /// The catalog views that fencegate reads, and that a host may hide from its tenants.
-#[cfg(feature = "postgres")]
 const CATALOG_VIEWS: [&str; 10] = [
     "pg_database",
     "pg_db_role_setting",
@@ -85,11 +84,9 @@ async fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String>
                       gateway's log says why it rejects the credential";
         return Some(advice.into());
     }
-    #[cfg(feature = "postgres")]
     if let Some(advice) = database_error(error).and_then(hidden_view_advice) {
         return Some(advice);
     }
-    #[cfg(feature = "postgres")]
     if is_not_permitted(error) {
         return Some(privilege_advice(&settings.database_url()?, settings).await);
     }
@@ -121,7 +118,6 @@ pub fn no_expiry_advice(fence: &FenceName) -> String {
 
 /// Returns the grant for a catalog view that the role may not read. Postgres names the view only in its
 /// message, which may be in any language.
-#[cfg(feature = "postgres")]
 pub fn hidden_view_advice(error: &DatabaseError) -> Option<String> {
     // If the URL names several servers, and none can be used, their errors are joined as `Unavailable`.
     let (DatabaseError::NotPermitted(message) | DatabaseError::Unavailable(message)) = error else {
@@ -136,7 +132,6 @@ pub fn hidden_view_advice(error: &DatabaseError) -> Option<String> {
 }
 
 /// Queries which privilege the role lacks, because all of them have the same error code.
-#[cfg(feature = "postgres")]
 async fn privilege_advice(url: &str, settings: &Settings) -> String {
     use fencegate::internal::database::postgres::{PoolSize, begin_without_standby_check, connect};
 

@@ -1,23 +1,23 @@
 //! `fencegate migrate`.
 
-#[cfg(feature = "postgres")]
 use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
-#[cfg(feature = "postgres")]
-use fencegate::internal::database::{
-    postgres::{self, PoolSize, PrimaryPool, begin_without_standby_check},
-    schema,
+use fencegate::internal::{
+    connect,
+    database::{
+        postgres::{self, PoolSize, PrimaryPool, begin_without_standby_check},
+        schema,
+    },
+    store::Store,
 };
-use fencegate::internal::{connect, store::Store};
 
 use crate::{
     args::{StoreArgs, values},
     output::print_line,
 };
 
-#[cfg(feature = "postgres")]
 const MAX_PAUSE_RANGE: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3600);
 
 #[derive(Args)]
@@ -28,14 +28,12 @@ pub struct MigrateCommand {
     #[command(flatten)]
     store: StoreArgs,
     /// Print the SQL for Postgres instead, as one script for psql
-    #[cfg(feature = "postgres")]
     #[arg(long)]
     print: bool,
     /// Let an upgrade pause all jobs for this long, while it waits for their open transactions
     ///
     /// Choose more than the longest transaction under a lock, and less than two thirds of the shortest TTL:
     /// renewals wait, too. Without it, a pause lasts for less than two seconds.
-    #[cfg(feature = "postgres")]
     #[arg(long, value_name = "DURATION", conflicts_with = "print",
           value_parser = values::in_range(MAX_PAUSE_RANGE, values::duration, values::format_duration))]
     max_pause: Option<Duration>,
@@ -43,7 +41,6 @@ pub struct MigrateCommand {
 
 impl MigrateCommand {
     pub async fn run(self) -> anyhow::Result<()> {
-        #[cfg(feature = "postgres")]
         if self.print {
             return crate::output::print_bytes(schema::SCRIPT.as_bytes());
         }
@@ -59,19 +56,13 @@ impl MigrateCommand {
             "fencegate's tables are up to date in {}",
             store.describe()
         ))?;
-        #[cfg(feature = "postgres")]
         if !url.starts_with("sqlite:") {
             note_remaining_steps(&url).await?;
         }
         Ok(())
     }
 
-    #[cfg_attr(
-        not(feature = "postgres"),
-        allow(unused_variables, reason = "SQLite pauses no jobs")
-    )]
     async fn migrate(&self, url: &str, store: &dyn Store) -> anyhow::Result<()> {
-        #[cfg(feature = "postgres")]
         if self.max_pause.is_some() && !url.starts_with("sqlite:") {
             let pool = postgres::connect(url, &PoolSize::default())?;
             return Ok(schema::migrate_with(&pool, self.max_pause).await?);
@@ -81,7 +72,6 @@ impl MigrateCommand {
 }
 
 /// Returns the tables that have the triggers of an earlier version, each with its owner.
-#[cfg(feature = "postgres")]
 pub async fn outdated_protections(pool: &PrimaryPool) -> anyhow::Result<Vec<(String, String)>> {
     let query = sqlx::query_as(
         "select format('%s.%I', c.relnamespace::regnamespace, c.relname), c.relowner::regrole::text
@@ -93,7 +83,6 @@ pub async fn outdated_protections(pool: &PrimaryPool) -> anyhow::Result<Vec<(Str
 }
 
 /// Prints what an administrator or a table's owner still has to do after the migration.
-#[cfg(feature = "postgres")]
 async fn note_remaining_steps(url: &str) -> anyhow::Result<()> {
     use crate::output::note;
 

@@ -10,9 +10,7 @@ mod key;
 mod lease;
 mod man;
 mod migrate;
-#[cfg(feature = "postgres")]
 mod protect;
-#[cfg(feature = "postgres")]
 mod prove;
 mod read;
 mod rejections;
@@ -20,7 +18,6 @@ mod reopen;
 mod run;
 mod serve;
 mod status;
-#[cfg(feature = "postgres")]
 mod uninstall;
 mod write;
 
@@ -52,18 +49,14 @@ pub enum Verb {
     /// Read a record, or list the records of a fence
     Read(read::ReadCommand),
     /// Let only the current token write to a table
-    #[cfg(feature = "postgres")]
     Protect(protect::ProtectCommand),
     /// Remove the protection of a table
-    #[cfg(feature = "postgres")]
     Unprotect(protect::UnprotectCommand),
     /// Test whether your application writes after it has lost its lock
-    #[cfg(feature = "postgres")]
     Prove(prove::ProveCommand),
     /// Create or update fencegate's tables and functions
     Migrate(migrate::MigrateCommand),
     /// Remove fencegate from a database: protections, functions and tables
-    #[cfg(feature = "postgres")]
     Uninstall(uninstall::UninstallCommand),
     /// Check that the servers are reachable and safely configured
     Doctor(doctor::DoctorCommand),
@@ -91,7 +84,6 @@ impl Verb {
         match self {
             Self::Serve(_) => logging::SERVICE_FILTER,
             Self::Demo(_) | Self::DemoWriter => logging::DEMO_FILTER,
-            #[cfg(feature = "postgres")]
             Self::Protect(_) | Self::Uninstall(_) => logging::NOTICE_FILTER,
             _ => logging::COMMAND_FILTER,
         }
@@ -102,7 +94,6 @@ impl Verb {
             Self::Run(verb) => return verb.run(settings).await,
             Self::Doctor(verb) => return verb.run().await,
             Self::Demo(verb) => return verb.run().await,
-            #[cfg(feature = "postgres")]
             Self::Prove(verb) => return verb.run().await,
             Self::Lease(verb) => verb.run().await?,
             Self::Status(verb) => verb.run().await?,
@@ -112,12 +103,9 @@ impl Verb {
             Self::Check(verb) => verb.run().await?,
             Self::Write(verb) => verb.run().await?,
             Self::Read(verb) => verb.run().await?,
-            #[cfg(feature = "postgres")]
             Self::Protect(verb) => verb.run().await?,
-            #[cfg(feature = "postgres")]
             Self::Unprotect(verb) => verb.run().await?,
             Self::Migrate(verb) => verb.run().await?,
-            #[cfg(feature = "postgres")]
             Self::Uninstall(verb) => verb.run().await?,
             Self::Serve(verb) => verb.run().await?,
             Self::Config(verb) => verb.run(settings).await?,

@@ -165,7 +165,6 @@ impl ServeCommand {
         Ok(connect::check(&store, locks.as_deref()).await?)
     }
 
-    #[cfg(feature = "postgres")]
     pub fn has_tables_or_functions(&self) -> bool {
         !self.table.is_empty() || !self.function.is_empty()
     }
@@ -199,7 +198,6 @@ impl ServeCommand {
             migrated.with_context(|| format!("migrating {}", store.describe()))?;
         }
         if check_store(&*store).await? {
-            #[cfg(feature = "postgres")]
             warn_of_small_limit(&locks, self.store_connections).await;
         }
         check_served(self.prepare_store(&*store).await)?;
@@ -302,7 +300,6 @@ async fn check_store(store: &dyn Store) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-#[cfg(feature = "postgres")]
 async fn warn_of_small_limit(locks: &fencegate::Locks, store_connections: u32) {
     use crate::small_limit::SmallLimit;
 

@@ -2,30 +2,17 @@
 //! connection of its own.
 
 use fencegate::FenceName;
-#[cfg(feature = "etcd")]
 use fencegate::internal::lock::etcd::EtcdUrl;
-#[cfg(feature = "zookeeper")]
 use fencegate::internal::lock::zookeeper::ZookeeperUrl;
 
-#[cfg_attr(
-    not(any(feature = "etcd", feature = "zookeeper")),
-    allow(dead_code, reason = "no other service numbers its locks")
-)]
 pub enum LockObserver {
-    #[cfg(feature = "etcd")]
     Etcd(Box<etcd_client::Client>, EtcdUrl),
-    #[cfg(feature = "zookeeper")]
     Zookeeper(zookeeper_client::Client, ZookeeperUrl),
 }
 
-#[cfg_attr(
-    not(any(feature = "etcd", feature = "zookeeper")),
-    allow(unused_variables, reason = "no other service numbers its locks")
-)]
 impl LockObserver {
     /// Connects. Returns `None` for other lock services, and for URLs with TLS or a login.
     pub async fn connect(url: &str) -> anyhow::Result<Option<Self>> {
-        #[cfg(feature = "etcd")]
         if let Ok(url) = EtcdUrl::parse(url)
             && !url.is_encrypted
             && url.login.is_none()
@@ -33,7 +20,6 @@ impl LockObserver {
             let client = etcd_client::Client::connect(&url.members, None).await?;
             return Ok(Some(Self::Etcd(Box::new(client), url)));
         }
-        #[cfg(feature = "zookeeper")]
         if let Ok(url) = ZookeeperUrl::parse(url)
             && url.certificates.is_none()
             && url.login.is_none()
@@ -47,7 +33,6 @@ impl LockObserver {
     /// Describes the first key in the queue of the fence, with its number. Returns `None` if there is none.
     pub async fn describe_lock(&self, fence: &FenceName) -> anyhow::Result<Option<String>> {
         match *self {
-            #[cfg(feature = "etcd")]
             Self::Etcd(ref client, ref url) => {
                 let queue = format!("{}/{fence}/", url.prefix);
                 let options = etcd_client::GetOptions::new().with_prefix();
@@ -55,7 +40,6 @@ impl LockObserver {
                 let first = found.kvs().iter().map(|key| key.create_revision()).min();
                 Ok(first.map(|number| format!("etcd: the key in {queue} has the create revision {number}")))
             }
-            #[cfg(feature = "zookeeper")]
             Self::Zookeeper(ref client, ref url) => {
                 let (queue, mut numbers) = (url.queue_path(fence), Vec::new());
                 // This session's server may lag behind that of the gateway.

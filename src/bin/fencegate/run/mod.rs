@@ -7,7 +7,6 @@ pub mod fenced_command;
 pub mod interruptions;
 mod java_defaults;
 pub mod job;
-#[cfg_attr(not(feature = "postgres"), path = "no_postgres.rs")]
 mod job_database;
 mod preemption;
 mod process_tree;
@@ -17,6 +16,5 @@ pub mod signals;
 pub mod supervisor;
 mod terminal;
 mod token_variables;
-#[cfg(feature = "postgres")]
 mod unfenced_tables;
 mod watchdog;

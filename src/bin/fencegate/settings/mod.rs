@@ -107,7 +107,6 @@ impl Settings {
     }
 
     /// Returns the URL of the command's database.
-    #[cfg(feature = "postgres")]
     pub fn database_url(&self) -> Option<String> {
         let store = || {
             self.find("store")
@@ -152,7 +151,6 @@ impl Settings {
     }
 
     /// Returns whether the command needs more than `usage` on the schema, if it connects to Postgres.
-    #[cfg(feature = "postgres")]
     pub fn needs_schema_owner(&self) -> bool {
         let (verb, matches) = innermost(&self.command, &self.matches);
         match verb.get_name() {

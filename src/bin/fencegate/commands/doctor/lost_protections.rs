@@ -8,7 +8,6 @@ use super::report::{
 };
 
 /// Returns the command that protects a table again. A view that has taken its name cannot be protected.
-#[cfg(feature = "postgres")]
 pub fn protect_command(table: &str, cause: Option<&str>, arguments: &[String]) -> String {
     let is_view = cause == Some("replaced-by-view");
     let target = if is_view { "TABLE_UNDER_THE_VIEW" } else { table };

@@ -1,32 +1,21 @@
 //! `fencegate doctor`. It changes no data. To test a lock service, it may briefly hold a lock of its own.
 
-#[cfg(feature = "postgres")]
 mod citus;
-#[cfg(feature = "postgres")]
 mod connection_limit;
 mod etcd_quota;
 mod gateway;
 mod lock_services;
 mod lost_protections;
-#[cfg(feature = "postgres")]
 mod migration;
-#[cfg(feature = "postgres")]
 mod misplaced_objects;
-#[cfg(feature = "postgres")]
 mod optional_mode;
-#[cfg(feature = "postgres")]
 mod patterns;
-#[cfg(feature = "postgres")]
 mod pgpool;
-#[cfg(feature = "postgres")]
 mod postgres;
-#[cfg(feature = "postgres")]
 mod publications;
 mod report;
-#[cfg(feature = "postgres")]
 mod roles;
 mod serve_settings;
-#[cfg(feature = "postgres")]
 mod served_tables;
 mod server_version;
 mod sqlite;
@@ -119,10 +108,7 @@ impl DoctorCommand {
         match connect::sqlite_file(&store) {
             _ if !has_store => {}
             Some(file) => sqlite::check(report, &file, !self.serve.servers.are_given()).await,
-            #[cfg(feature = "postgres")]
             None => postgres::check(report, &store, &self.serve).await?,
-            #[cfg(not(feature = "postgres"))]
-            None => {}
         }
         if !self.serve.servers.are_given() {
             report
