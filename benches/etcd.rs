@@ -8,9 +8,8 @@ use std::{
 
 use fencegate::Locks;
 use tempfile::TempDir;
+use testkit::{Etcd, folder, installed_programs, postgres};
 use tokio::task::JoinSet;
-
-use crate::support::{Etcd, folder, installed_programs, postgres};
 
 const LEASE_TTL: Duration = Duration::from_secs(30);
 
@@ -53,7 +52,7 @@ pub struct GoMutexes {
 impl GoMutexes {
     pub async fn compile(etcd: &Etcd) -> Self {
         let folder = folder("go");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/etcd_mutex.go");
+        let source = concat!(env!("CARGO_WORKSPACE_DIR"), "/benches/etcd_mutex.go");
         Self {
             endpoint: etcd.endpoint(),
             program: installed_programs::compile_go(source.as_ref(), folder.path()).await,

@@ -8,8 +8,7 @@ use std::{
 };
 
 use sqlx::{Connection, PgConnection};
-
-use crate::support::{Process, gateway::Program, installed_programs, postgres};
+use testkit::{Process, gateway::Program, installed_programs, postgres};
 
 /// Creates as many records as `pgbench_accounts` has rows, so that every write replaces one.
 const CREATE_RECORDS: &str = "
@@ -122,7 +121,7 @@ pub fn wrk(url: &str, targets: &Path, request: &[&str], connections: usize, seco
         format!("--connections={connections}"),
         format!("--duration={seconds}s"),
         "--timeout=30s".into(),
-        format!("--script={}/benches/write.lua", env!("CARGO_MANIFEST_DIR")),
+        format!("--script={}/benches/write.lua", env!("CARGO_WORKSPACE_DIR")),
         url.to_owned(),
     ]);
     let report = postgres::run(command.arg("--").arg(targets).args(request));

@@ -9,15 +9,13 @@ mod http;
 mod pgbench;
 mod readings;
 mod rows;
-#[path = "../tests/support/mod.rs"]
-mod support;
 
 use etcd::{EtcdLeases, GoMutexes};
 use http::GatewayWrites;
 use pgbench::Pgbench;
 use readings::{Patch, Readings};
 use rows::{Call, Payments};
-use support::{Etcd, postgres};
+use testkit::{Etcd, postgres};
 use tokio::sync::OnceCell;
 
 /// Work that is repeated for a while, by several clients at once.

@@ -2,8 +2,7 @@
 
 use fencegate::internal::connect;
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
-
-use crate::support::{Postgres, postgres};
+use testkit::{Postgres, postgres};
 
 /// Acquires and releases a fence.
 pub const LEASE_SCRIPT: &str = r"

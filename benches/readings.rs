@@ -5,15 +5,13 @@ use std::time::{Duration, Instant};
 
 use fencegate::internal::connect;
 use sqlx::{AssertSqlSafe, PgPool, postgres::PgPoolOptions};
+use testkit::{
+    Postgres, Process,
+    gateway::{HttpClient, Program},
+};
 use uuid::Uuid;
 
-use crate::{
-    http::serve,
-    support::{
-        Postgres, Process,
-        gateway::{HttpClient, Program},
-    },
-};
+use crate::http::serve;
 
 /// Creates the tables, each with 100 sensors and 365 days.
 const CREATE_TABLES: &str = "

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use sqlx::PgPool;
+use testkit::{Postgres, Process, gateway::Program};
 
 use crate::{
     delay::start_relay,
     http::{serve, wrk},
     pgbench::Pgbench,
-    support::{Postgres, Process, gateway::Program},
 };
 
 const CREATE_TABLES: &str = concat!(

@@ -13,13 +13,12 @@ use std::{
 use futures::future::join_all;
 use serde_json::json;
 use sqlx::{AssertSqlSafe, PgPool};
-use tokio::time::sleep;
-
-use crate::support::{
+use testkit::{
     Postgres, Proxy, Session,
     gateway::{HttpClient, HttpRequest, Program},
     random::Random,
 };
+use tokio::time::sleep;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 const CLIENTS: u64 = 6;

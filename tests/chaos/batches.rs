@@ -10,8 +10,7 @@ use std::{
 
 use futures::future::join_all;
 use serde_json::json;
-
-use crate::support::{Backend, gateway::Program};
+use testkit::{Backend, gateway::Program};
 
 const FENCES: [&str; 4] = ["a", "b", "c", "d"];
 const WRITERS: usize = 48;

@@ -10,12 +10,12 @@ use std::{
 use clap::ValueEnum;
 use fencegate::Locks;
 use sqlx::{Executor, PgPool};
+use testkit::{Etcd, EtcdCluster, Postgres, Process, Proxy, Redis, ZooKeeper, gateway::Program, ports::Port};
 
 use crate::{
     client::{OPTIONAL_TABLE, ROWS_TABLE},
     defects::Defect,
     http_fault_proxy::HttpFaultProxy,
-    support::{Etcd, EtcdCluster, Postgres, Process, Proxy, Redis, ZooKeeper, gateway::Program, ports::Port},
     value_name,
 };
 

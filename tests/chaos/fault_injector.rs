@@ -1,6 +1,10 @@
 //! Carries out a fault schedule, and repairs everything afterwards.
 
 use rustix::process::{Signal, kill_process};
+use testkit::{
+    Postgres, Proxy,
+    process::{descendants, pid},
+};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
@@ -8,10 +12,6 @@ use crate::{
     environment::{Deployment, LockServers},
     fault_schedule::{FaultAction, FaultSchedule, Link},
     http_fault_proxy::HttpFaults,
-    support::{
-        Postgres, Proxy,
-        process::{descendants, pid},
-    },
 };
 
 pub struct FaultInjector<'a> {

@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, fmt, time::Duration};
 
 use clap::ValueEnum;
+use testkit::random::Random;
 
-use crate::{environment::LockService, http_fault_proxy::HttpFaults, support::random::Random};
+use crate::{environment::LockService, http_fault_proxy::HttpFaults};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Fault {

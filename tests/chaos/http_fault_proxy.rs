@@ -12,9 +12,8 @@ use axum::{
     http::{Method, StatusCode},
     response::{IntoResponse, Response},
 };
+use testkit::random::Random;
 use tokio::{net::TcpListener, task::JoinHandle};
-
-use crate::support::random::Random;
 
 const MAX_BODY_BYTES: usize = 1 << 20;
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(20);

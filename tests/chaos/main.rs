@@ -26,8 +26,6 @@ mod report;
 mod restarts;
 mod run;
 mod sqlite;
-#[path = "../support/mod.rs"]
-mod support;
 mod timeline;
 
 use std::time::{Duration, Instant};
@@ -39,7 +37,7 @@ use environment::{Environment, LockService};
 use fault_schedule::Fault;
 use report::Report;
 use run::Run;
-use support::random::Random;
+use testkit::random::Random;
 
 /// With fewer runs, it may be chance that clients without fencing lose no update.
 const MIN_RUNS_FOR_LOST_UPDATES: usize = 8;

@@ -11,8 +11,7 @@ use fencegate::{
 };
 use futures::future::{join_all, try_join_all};
 use rustix::process::Signal;
-
-use crate::support::{
+use testkit::{
     Backend, Etcd, Process, ZooKeeper,
     backend::{etcd_url, name},
     eventually,

@@ -5,6 +5,7 @@ use std::{path::Path, time::Duration};
 use fencegate::{AcquireOptions, Error};
 use futures::future::join_all;
 use sqlx::{AssertSqlSafe, Row as _};
+use testkit::eventually::CONDITION_TIMEOUT;
 use tokio::time::Instant;
 
 use crate::{
@@ -19,7 +20,6 @@ use crate::{
     fault_schedule::{Fault, FaultSchedule},
     history::{self, Event, EventKind, Output, RecordId},
     report::Statistics,
-    support::{self, eventually::CONDITION_TIMEOUT},
     timeline, value_name,
 };
 
@@ -48,7 +48,7 @@ impl Run {
                 self.seed
             );
         }
-        let folder = support::folder("run");
+        let folder = testkit::folder("run");
         let mut clients = ClientProcesses::start(ProcessConfig {
             name: String::new(),
             seed: self.seed,
@@ -102,7 +102,7 @@ impl Run {
             }
             violations.extend(not_available);
             if self.defect.is_none() && !violations.is_empty() {
-                let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/chaos");
+                let folder = Path::new(env!("CARGO_WORKSPACE_DIR")).join("target/chaos");
                 let file = folder.join(format!("{}-{service}-{fault}-{}.txt", self.seed, workload.number));
                 std::fs::create_dir_all(folder).unwrap();
                 std::fs::write(&file, timeline::render(&history, &violations, &schedule, start)).unwrap();

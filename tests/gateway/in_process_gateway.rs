@@ -11,12 +11,9 @@ use fencegate::{
     },
 };
 use tempfile::TempDir;
+use testkit::{Etcd, Postgres, Proxy, ZooKeeper, eventually::CONDITION_TIMEOUT, gateway::HttpClient};
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
-
-use crate::support::{
-    self, Etcd, Postgres, Proxy, ZooKeeper, eventually::CONDITION_TIMEOUT, gateway::HttpClient,
-};
 
 /// Runs each test with SQLite, with Postgres, and with Postgres and locks in etcd.
 macro_rules! on_every_store {
@@ -61,7 +58,7 @@ pub struct GatewayBackend {
 
 impl GatewayBackend {
     pub async fn sqlite() -> Self {
-        let folder = support::folder("gateway");
+        let folder = testkit::folder("gateway");
         Self {
             store: format!("sqlite:{}", folder.path().join("store.db").display()),
             locks: None,

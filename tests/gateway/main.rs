@@ -2,7 +2,7 @@
 //!
 //! Most gateways run in the test's process. `operations::serve`, `security::tls` and `overload` start the
 //! program.
-//! Every response is compared with docs/openapi.json. [`support::gateway::HttpClient::exchange`] explains the tables of requests
+//! Every response is compared with docs/openapi.json. [`testkit::gateway::HttpClient::exchange`] explains the tables of requests
 //! and answers.
 
 #[macro_use]
@@ -21,5 +21,3 @@ mod typed_client;
 
 #[path = "../../fuzz/src/lib.rs"]
 mod properties;
-#[path = "../support/mod.rs"]
-mod support;

@@ -1,8 +1,7 @@
 //! How much of each table Postgres has read, by its own statistics.
 
 use serde::Deserialize;
-
-use crate::support::Session;
+use testkit::Session;
 
 #[derive(Debug, Deserialize)]
 pub struct ReadCount {

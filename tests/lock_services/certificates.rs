@@ -10,8 +10,7 @@ use fencegate::internal::{
     overview::check_lock_service,
     token::LockOwner,
 };
-
-use crate::support::{
+use testkit::{
     Etcd, LockCalls, Redis,
     certificates::{url_parameters, write_certificates},
     eventually,
@@ -59,10 +58,7 @@ async fn etcd_lock_outlives_its_certificates() {
 async fn zookeeper_lock_outlives_its_certificates() {
     let files = folder("tls");
     write_certificates(files.path());
-    let mut server = crate::support::ZooKeeper::builder()
-        .tls(files.path())
-        .start()
-        .await;
+    let mut server = testkit::ZooKeeper::builder().tls(files.path()).start().await;
     let holder = Holder::acquire(format!("zookeepers://{}", server.secure_endpoint()), files.path()).await;
     // While the session tries to reconnect.
     server.kill9();
@@ -143,10 +139,7 @@ async fn health_check_names_an_untrusted_server_and_an_expired_client() {
     let etcd = Etcd::builder().tls(files.path()).start().await;
     let redis = Redis::builder().tls(files.path()).start().await;
     #[cfg(feature = "zookeeper-tls")]
-    let zookeeper = crate::support::ZooKeeper::builder()
-        .tls(files.path())
-        .start()
-        .await;
+    let zookeeper = testkit::ZooKeeper::builder().tls(files.path()).start().await;
     let store = format!("sqlite:{}/store.db", files.path().display());
     for server in [
         format!("etcds://{}", etcd.endpoint()),

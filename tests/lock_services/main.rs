@@ -10,6 +10,3 @@ mod redlock;
 mod slow_servers;
 mod two_databases;
 mod zookeeper;
-
-#[path = "../support/mod.rs"]
-mod support;

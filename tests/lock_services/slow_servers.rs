@@ -5,9 +5,8 @@ use std::time::Duration;
 use fencegate::{AcquireOptions, FenceName, Lease, Locks, internal::connect};
 use futures::future::{join_all, select_all};
 use tempfile::TempDir;
+use testkit::{Etcd, Proxy, Redis, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, folder};
 use tokio::time::timeout;
-
-use crate::support::{Etcd, Proxy, Redis, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, folder};
 
 /// A client that reaches each server through a proxy.
 struct Network {

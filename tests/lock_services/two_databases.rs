@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use fencegate::{AcquireOptions, connect};
-
-use crate::support::{
+use testkit::{
     Backend, Etcd, Redis, ZooKeeper,
     backend::{etcd_url, name},
 };

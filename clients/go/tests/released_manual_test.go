@@ -19,7 +19,7 @@ var (
 )
 
 // TestReleasedManual runs the Go code in the manual of the last release on today's client.
-// tests/program/compatibility/mod.rs says when that copy of the manual may change.
+// crates/cli/tests/program/compatibility/mod.rs says when that copy of the manual may change.
 func TestReleasedManual(t *testing.T) {
 	f := parallel(t)
 	f.newDatabase()

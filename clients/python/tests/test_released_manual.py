@@ -1,6 +1,6 @@
 """The Python code in the manual of the last release runs on today's client.
 
-tests/program/compatibility/mod.rs says when that copy of the manual may change.
+crates/cli/tests/program/compatibility/mod.rs says when that copy of the manual may change.
 """
 
 import asyncio

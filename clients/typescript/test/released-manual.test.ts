@@ -1,6 +1,6 @@
 /**
  * The code for Node.js in the manual of the last release is type-checked, and runs on today's client.
- * tests/program/compatibility/mod.rs says when that copy of the manual may change.
+ * crates/cli/tests/program/compatibility/mod.rs says when that copy of the manual may change.
  */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'

@@ -122,11 +122,9 @@ pub fn topic(name: &str) -> Option<String> {
     }
 }
 
-/// Returns the table of exit statuses in docs/cli.md.
+/// Returns the table of exit statuses, which docs/cli.md has, too.
 fn exit_statuses() -> impl Iterator<Item = [String; 2]> {
-    let lines = include_str!("../../../docs/cli.md").lines();
-    let rows = lines.skip_while(|line| *line != "| status | meaning |").skip(2);
-    rows.map_while(|row| {
+    include_str!("exit_statuses.md").lines().skip(2).map_while(|row| {
         let (status, meaning) = row.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | ")?;
         Some([status, meaning].map(str::to_owned))
     })

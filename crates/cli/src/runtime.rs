@@ -4,7 +4,7 @@ use std::process;
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{commands::Verb, exit_status::ExitStatus, output, run};
+use crate::{commands::Verb, exit_status::ExitStatus, output, process::interruptions};
 
 /// Only a gateway needs a thread for each core. On a large machine, these can exceed a user's `ulimit -u`.
 const COMMAND_THREADS: usize = 2;
@@ -12,7 +12,7 @@ const COMMAND_THREADS: usize = 2;
 /// Starts the runtime for this command, or exits with a message.
 pub fn start(verb: &Verb) -> Runtime {
     let mut builder = Builder::new_multi_thread();
-    builder.enable_all().on_thread_start(run::interruptions::block);
+    builder.enable_all().on_thread_start(interruptions::block);
     let remedy = if matches!(verb, Verb::Serve(_)) {
         "check `ulimit -u`, or set TOKIO_WORKER_THREADS to a small number"
     } else {

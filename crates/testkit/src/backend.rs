@@ -11,15 +11,13 @@ use fencegate::{
 };
 use tempfile::TempDir;
 
-use crate::support;
-
 /// A database and a lock service.
 pub struct Backend {
     pub locks: Locks,
     pub store: Arc<dyn Store>,
     /// The server of the database, if it is Postgres.
-    pub postgres: Option<support::Postgres>,
-    pub etcd: Option<support::Etcd>,
+    pub postgres: Option<crate::Postgres>,
+    pub etcd: Option<crate::Etcd>,
     /// A short TTL that the lock service grants as it is.
     pub ttl: Duration,
     /// URL of the database.
@@ -30,7 +28,7 @@ pub struct Backend {
 impl Backend {
     /// Everything in one SQLite file.
     pub async fn sqlite() -> Self {
-        let folder = support::folder("store");
+        let folder = crate::folder("store");
         let url = format!("sqlite:{}", folder.path().join("store.db").display());
         let backend = Self::open(&url, None, Duration::from_millis(600)).await;
         backend.store.migrate().await.unwrap();
@@ -46,7 +44,7 @@ impl Backend {
     }
 
     /// Everything in this Postgres server.
-    pub async fn on(server: support::Postgres) -> Self {
+    pub async fn on(server: crate::Postgres) -> Self {
         let backend = Self::at(&server.url()).await;
         Self {
             postgres: Some(server),
@@ -70,7 +68,7 @@ impl Backend {
     }
 
     async fn on_new_server(locks: Option<&str>, ttl: Duration) -> Self {
-        let server = support::Postgres::builder().migrated().start().await;
+        let server = crate::Postgres::builder().migrated().start().await;
         apply_defect(&server.url()).await;
         let backend = Self::open(&server.url(), locks, ttl).await;
         Self {
@@ -81,7 +79,7 @@ impl Backend {
 
     /// Records in Postgres, locks in etcd.
     pub async fn postgres_and_etcd() -> Self {
-        let etcd = support::Etcd::start().await;
+        let etcd = crate::Etcd::start().await;
         let backend = Self::with_locks(&etcd_url(&etcd)).await;
         Self {
             etcd: Some(etcd),
@@ -109,8 +107,8 @@ impl Backend {
     }
 
     /// A new connection to the Postgres server.
-    pub async fn session(&self) -> support::Session {
-        support::Session::open(&self.url).await
+    pub async fn session(&self) -> crate::Session {
+        crate::Session::open(&self.url).await
     }
 
     /// Acquires a fence without renewing it, waiting until it is free.
@@ -183,7 +181,7 @@ pub const INVALID_DEFECT: i32 = 3;
 async fn apply_defect(url: &str) {
     if let Some(file) = std::env::var_os("FENCEGATE_TEST_DEFECT") {
         let defect = std::fs::read_to_string(file).unwrap();
-        if let Err(code) = support::Session::open(url).await.run(&defect).await {
+        if let Err(code) = crate::Session::open(url).await.run(&defect).await {
             eprintln!("the defect cannot be applied: {code}");
             std::process::exit(INVALID_DEFECT);
         }
@@ -207,7 +205,7 @@ pub fn put(fence: &str, token: &Token, key: &str, text: &str) -> Write {
 /// Waits until a request of this client is in the fence's queue. Without a queue in the lock service, that is
 /// the client's own.
 pub async fn until_queued(locks: &Locks, fence: &str) {
-    support::eventually(support::eventually::CONDITION_TIMEOUT, async || {
+    crate::eventually(crate::eventually::CONDITION_TIMEOUT, async || {
         if let Some(pool) = locks
             .fences()
             .postgres_pool()
@@ -230,6 +228,6 @@ pub fn name(fence: &str) -> FenceName {
     fence.parse().unwrap()
 }
 
-pub fn etcd_url(etcd: &support::Etcd) -> String {
+pub fn etcd_url(etcd: &crate::Etcd) -> String {
     format!("etcd://{}", etcd.endpoint())
 }

@@ -34,7 +34,7 @@ pub const BASELINES: [Baseline; 16] = [
 
 impl Baseline {
     pub fn path(self, file: &str) -> PathBuf {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility");
+        let folder = concat!(env!("CARGO_WORKSPACE_DIR"), "/tests/compatibility");
         PathBuf::from(folder).join(self.0).join(file)
     }
 

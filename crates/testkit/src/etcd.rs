@@ -185,7 +185,6 @@ impl Etcd {
     }
 
     /// Adds a learner to the cluster of this single member, and starts it without waiting for it.
-    #[cfg(feature = "etcd")]
     pub async fn add_learner(&self) -> Self {
         let builder = Self::builder().flag("--initial-cluster-state=existing");
         let mut place = places(1, &builder).remove(0);
@@ -305,7 +304,6 @@ impl EtcdCluster {
     }
 
     /// Returns the index of the leader, as far as a member knows it.
-    #[cfg(feature = "etcd")]
     pub async fn leader(&self) -> Option<usize> {
         for member in &self.members {
             let Ok(mut client) = etcd_client::Client::connect([member.endpoint()], None).await else {
@@ -330,13 +328,11 @@ impl EtcdCluster {
 }
 
 /// A program that locks with etcd alone, with the keys of Go's `concurrency.Mutex`.
-#[cfg(feature = "etcd")]
 pub struct EtcdLockClient {
     client: etcd_client::Client,
     lease: i64,
 }
 
-#[cfg(feature = "etcd")]
 impl EtcdLockClient {
     pub async fn connect(etcd: &Etcd) -> Self {
         let mut client = etcd_client::Client::connect([etcd.endpoint()], None)

@@ -39,7 +39,7 @@ pub async fn compile_go(source: &Path, folder: &Path) -> PathBuf {
     std::fs::create_dir_all(folder).unwrap();
     std::fs::write(&copy, with_installed_etcd(text)).unwrap();
     // A build beside another one would compile the same libraries again.
-    let lock = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("go.lock")).unwrap();
+    let lock = File::create(crate::cache_folder().join("go.lock")).unwrap();
     lock.lock().unwrap();
     let built = Command::new(find("go", "golang-go", &[]))
         // Debian's libraries, from before there were modules.

@@ -1,13 +1,11 @@
 //! Real servers for the tests, on free loopback ports and in temporary folders. They end with the test,
 //! even if it is killed.
-#![allow(dead_code, unused_imports, reason = "each test binary uses a part of it")]
 
 pub mod backend;
 pub mod baseline;
 pub mod certificates;
 pub mod etcd;
 pub mod eventually;
-#[cfg(feature = "cli")]
 pub mod gateway;
 pub mod installed_programs;
 mod lock_calls;
@@ -26,6 +24,8 @@ mod releases;
 pub mod session;
 pub mod zookeeper;
 
+use std::path::Path;
+
 pub use backend::Backend;
 pub use etcd::{Etcd, EtcdCluster};
 pub use eventually::eventually;
@@ -39,3 +39,11 @@ pub use redis::Redis;
 pub use releases::wait_for_releases;
 pub use session::Session;
 pub use zookeeper::ZooKeeper;
+
+/// Returns the folder for files that outlast a run of the tests.
+fn cache_folder() -> &'static Path {
+    let folder = Path::new(concat!(env!("CARGO_WORKSPACE_DIR"), "/target/tmp"));
+    // Another user may own the checkout.
+    let _ = std::fs::create_dir_all(folder);
+    folder
+}

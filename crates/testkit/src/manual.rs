@@ -7,7 +7,7 @@ use std::path::Path;
 /// Tests run in parallel, so a single test must check all parts of a page.
 #[track_caller]
 pub fn assert_up_to_date(page: &str, name: &str, generated: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    let path = Path::new(env!("CARGO_WORKSPACE_DIR")).join(page);
     let text = std::fs::read_to_string(&path).unwrap();
     let begin = format!("<!-- {name} -->\n");
     let end = format!("<!-- end of {name} -->\n");

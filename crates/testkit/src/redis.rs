@@ -94,12 +94,10 @@ impl Redis {
     }
 
     /// Opens a connection that belongs to the test.
-    #[cfg(feature = "redis")]
     pub async fn connect(&self) -> redis::aio::MultiplexedConnection {
         connect(self.port()).await.unwrap()
     }
 
-    #[cfg(feature = "redis")]
     pub async fn delete_all_keys(&self) {
         let mut connection = self.connect().await;
         let () = redis::cmd("FLUSHALL").query_async(&mut connection).await.unwrap();
@@ -150,7 +148,6 @@ impl Redis {
 }
 
 /// Connects to a server or a sentinel. The library's own time-out of 500 ms is too short for a busy machine.
-#[cfg(feature = "redis")]
 pub async fn connect(port: u16) -> redis::RedisResult<redis::aio::MultiplexedConnection> {
     let timeout = Some(super::eventually::CONDITION_TIMEOUT);
     let config = redis::AsyncConnectionConfig::new()

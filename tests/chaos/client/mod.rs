@@ -11,13 +11,11 @@ use std::{sync::Arc, time::Duration};
 
 use fencegate::{FenceName, Locks, Token, client::Client as GatewayClient, internal::clock::Moment};
 use serde::{Deserialize, Serialize};
+use testkit::random::Random;
 
-use crate::{
-    history::{
-        self, BALANCE_KEY, BLIND_WRITE_KEY, COUNTER_KEY, Event, EventKind, EventLog, Input, LIST_KEY, Output,
-        RecordId, RecordValue, RecordWrite, TokenNumber,
-    },
-    support::random::Random,
+use crate::history::{
+    self, BALANCE_KEY, BLIND_WRITE_KEY, COUNTER_KEY, Event, EventKind, EventLog, Input, LIST_KEY, Output,
+    RecordId, RecordValue, RecordWrite, TokenNumber,
 };
 use processes::ProcessConfig;
 

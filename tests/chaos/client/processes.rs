@@ -3,13 +3,11 @@
 use std::{fs::File, io::Write, path::PathBuf, process::Command, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use testkit::{Process, eventually, eventually::CONDITION_TIMEOUT};
 use tokio::time::Instant;
 
 use super::{Interface, Workload};
-use crate::{
-    history::{Event, EventKind, Output, read_events},
-    support::{Process, eventually, eventually::CONDITION_TIMEOUT},
-};
+use crate::history::{Event, EventKind, Output, read_events};
 
 const PROCESS_COUNT: usize = 2;
 const CONFIG_VARIABLE: &str = "CHAOS_CLIENT_PROCESS";

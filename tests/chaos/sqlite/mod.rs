@@ -16,10 +16,7 @@ use futures::future::join_all;
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use tempfile::NamedTempFile;
-use tokio::time::sleep;
-
-use self::judge::{Grant, History};
-use crate::support::{
+use testkit::{
     Process, eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{HttpClient, Program},
@@ -27,6 +24,9 @@ use crate::support::{
     process::pid,
     random::Random,
 };
+use tokio::time::sleep;
+
+use self::judge::{Grant, History};
 
 const DURATION: Duration = Duration::from_secs(30);
 

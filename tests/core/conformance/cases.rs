@@ -19,15 +19,15 @@ use fencegate::{
     },
 };
 use futures::poll;
-use tokio::task::JoinSet;
-
-use super::{LONG_TTL, TwoClients, acquire, assert_held};
-use crate::support::{
+use testkit::{
     backend::{name, until_queued},
     eventually,
     eventually::{CONDITION_TIMEOUT, in_time},
     wait_for_releases,
 };
+use tokio::task::JoinSet;
+
+use super::{LONG_TTL, TwoClients, acquire, assert_held};
 
 pub async fn token_numbers_rise_after_release_and_expiry(f: &TwoClients) {
     let first = acquire(&f.one, "f", f.once()).await;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use fencegate::{AcquireOptions, Ending, Outcome, internal::fence::NameFilter};
+use testkit::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
 use time::OffsetDateTime;
 
 use super::{TwoClients, acquire};
-use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 pub async fn history_tells_how_leases_ended(f: &TwoClients) {
     let (fence, admin) = (name("f"), f.one.fences());

@@ -4,20 +4,16 @@
 use std::time::{Duration, Instant};
 
 use fencegate::AcquireOptions;
+use testkit::backend::until_queued;
 
 use super::{TwoClients, acquire, start};
-use crate::support::backend::until_queued;
 
 conformance! {
     sqlite
     postgres
-    #[cfg(feature = "etcd")]
     etcd
-    #[cfg(feature = "zookeeper")]
     zookeeper
-    #[cfg(feature = "redis")]
     redis
-    #[cfg(feature = "redis")]
     redlock
     : { waiter_gets_the_fence_soon_after_the_release }
 }

@@ -4,10 +4,10 @@ use std::{any::Any, cell::Cell, time::Duration};
 
 use fencegate::{AcquireOptions, Error, Locks, connect};
 use futures::future::join_all;
+use testkit::{Backend, Proxy, backend::name, eventually::CONDITION_TIMEOUT};
 use tokio::time::sleep;
 
 use super::{LONG_TTL, acquire, assert_held};
-use crate::support::{self, Backend, Proxy, backend::name, eventually::CONDITION_TIMEOUT};
 
 /// A lock service in which another process holds the fence `held`.
 struct Service {
@@ -132,13 +132,9 @@ macro_rules! for_each_service {
 
 for_each_service! {
     postgres
-    #[cfg(feature = "etcd")]
     etcd
-    #[cfg(feature = "zookeeper")]
     zookeeper
-    #[cfg(feature = "redis")]
     redis
-    #[cfg(feature = "redis")]
     redlock
 }
 
@@ -156,34 +152,30 @@ async fn postgres() -> Service {
     }
 }
 
-#[cfg(feature = "etcd")]
 async fn etcd() -> Service {
-    let server = support::Etcd::start().await;
+    let server = testkit::Etcd::start().await;
     server.control(&["user", "add", "root:right"]);
     server.control(&["auth", "enable"]);
     with_logins("etcd", vec![server.endpoint()], server).await
 }
 
-#[cfg(feature = "zookeeper")]
 async fn zookeeper() -> Service {
-    let server = support::ZooKeeper::start().await;
+    let server = testkit::ZooKeeper::start().await;
     with_logins("zookeeper", vec![server.endpoint()], server).await
 }
 
-#[cfg(feature = "redis")]
 async fn redis() -> Service {
     let server = redis_with_login().await;
     with_logins("redis", vec![server.endpoint()], server).await
 }
 
 /// One of the servers has lost the holder's key.
-#[cfg(feature = "redis")]
 async fn redlock() -> Service {
     let servers = join_all([(); 3].map(|()| redis_with_login())).await;
     let mut forgetful = servers[0].connect().await;
-    let endpoints = servers.iter().map(support::Redis::endpoint).collect();
+    let endpoints = servers.iter().map(testkit::Redis::endpoint).collect();
     let service = with_logins("redlock", endpoints, servers).await;
-    support::eventually(CONDITION_TIMEOUT, async || {
+    testkit::eventually(CONDITION_TIMEOUT, async || {
         let mut delete = ::redis::cmd("del");
         delete
             .arg("fencegate/locks/held")
@@ -195,9 +187,8 @@ async fn redlock() -> Service {
     service
 }
 
-#[cfg(feature = "redis")]
-async fn redis_with_login() -> support::Redis {
-    let server = support::Redis::start().await;
+async fn redis_with_login() -> testkit::Redis {
+    let server = testkit::Redis::start().await;
     let mut commands = ::redis::pipe();
     commands
         .cmd("acl")
@@ -208,7 +199,6 @@ async fn redis_with_login() -> support::Redis {
     server
 }
 
-#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
 async fn with_logins(scheme: &str, endpoints: Vec<String>, servers: impl Any + Send + Sync) -> Service {
     let backend = Backend::sqlite().await;
     let proxies = join_all(endpoints.iter().map(Proxy::start)).await;

@@ -4,18 +4,14 @@ use fencegate::internal::{
     lock::{LockRequest, RequestTimeout},
     token::LockOwner,
 };
+use testkit::{LockCalls, backend::name, wait_for_releases};
 
 use super::{LONG_TTL, TwoClients, start};
-use crate::support::{LockCalls, backend::name, wait_for_releases};
 
 conformance! {
-    #[cfg(feature = "etcd")]
     etcd
-    #[cfg(feature = "zookeeper")]
     zookeeper
-    #[cfg(feature = "redis")]
     redis
-    #[cfg(feature = "redis")]
     redlock
     : { abandoned_request_spares_the_lock_of_its_retry }
 }

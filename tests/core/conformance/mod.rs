@@ -10,11 +10,9 @@ mod two_services;
 use std::{any::Any, time::Duration};
 
 use fencegate::{AcquireOptions, Error, Locks, connect, internal::lease::LeaseGrant};
+use testkit::{Backend, backend::name, eventually::CONDITION_TIMEOUT, postgres::with_long_connect_timeout};
 
 use self::{cases::*, history::*, retries::*, slots::*, two_services::*};
-use crate::support::{
-    Backend, backend::name, eventually::CONDITION_TIMEOUT, postgres::with_long_connect_timeout,
-};
 
 /// With this TTL, no lease ends by itself, and a lock that is left behind fails the test.
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -104,19 +102,14 @@ macro_rules! conformance {
 
 // These modules use the macro.
 mod latency;
-#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
 mod lock_services;
 
 conformance! {
     sqlite
     postgres
-    #[cfg(feature = "etcd")]
     etcd
-    #[cfg(feature = "zookeeper")]
     zookeeper
-    #[cfg(feature = "redis")]
     redis
-    #[cfg(feature = "redis")]
     redlock
     : {
         token_numbers_rise_after_release_and_expiry
@@ -150,8 +143,6 @@ conformance! {
 }
 
 mod start {
-    #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
-    use crate::support;
 
     use super::*;
 
@@ -165,20 +156,18 @@ mod start {
         TwoClients::start(Backend::postgres().await, None, SHORT_TTL, ()).await
     }
 
-    #[cfg(feature = "etcd")]
     pub async fn etcd() -> TwoClients {
-        let server = support::Etcd::start().await;
+        let server = testkit::Etcd::start().await;
         with_service(
-            &crate::support::backend::etcd_url(&server),
+            &testkit::backend::etcd_url(&server),
             Duration::from_secs(2),
             server,
         )
         .await
     }
 
-    #[cfg(feature = "zookeeper")]
     pub async fn zookeeper() -> TwoClients {
-        let server = support::ZooKeeper::start().await;
+        let server = testkit::ZooKeeper::start().await;
         with_service(
             &format!("zookeeper://{}", server.endpoint()),
             Duration::from_secs(1),
@@ -187,18 +176,16 @@ mod start {
         .await
     }
 
-    #[cfg(feature = "redis")]
     pub async fn redis() -> TwoClients {
-        let server = support::Redis::start().await;
+        let server = testkit::Redis::start().await;
         with_service(&server.url(), SHORT_TTL, server).await
     }
 
-    #[cfg(feature = "redis")]
     pub async fn redlock() -> TwoClients {
         let (a, b, c) = tokio::join!(
-            support::Redis::start(),
-            support::Redis::start(),
-            support::Redis::start()
+            testkit::Redis::start(),
+            testkit::Redis::start(),
+            testkit::Redis::start()
         );
         // As servers that have run for long. New ones begin to count a TTL after their first request, each at
         // its own moment, and in between there is no majority.
@@ -212,7 +199,6 @@ mod start {
         with_service(&url, SHORT_TTL, [a, b, c]).await
     }
 
-    #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
     async fn with_service(url: &str, ttl: Duration, servers: impl Any + Send) -> TwoClients {
         TwoClients::start(Backend::with_locks(url).await, Some(url), ttl, servers).await
     }

@@ -6,10 +6,10 @@ use fencegate::{
     AcquireOptions, FenceName, Locks, Nonce,
     internal::{clock::Moment, lease::LeaseGrant},
 };
+use testkit::backend::name;
 use tokio::task::JoinSet;
 
 use super::{TwoClients, acquire};
-use crate::support::backend::name;
 
 /// Outlasts a stall of the test.
 const TTL: Duration = Duration::from_secs(4);

@@ -7,9 +7,9 @@ use fencegate::{
     internal::{lease::LeaseKind, lock::RequestTimeout},
 };
 use futures::future::join_all;
+use testkit::backend::name;
 
 use super::TwoClients;
-use crate::support::backend::name;
 
 pub async fn slots_admit_their_number_of_holders(f: &TwoClients) {
     let (export, ttl) = (name("export"), Duration::from_secs(20));

@@ -1,11 +1,11 @@
 //! A fence is one lock, whether the database grants the lease or another lock service.
 
 use fencegate::{AcquireOptions, Error, Locks, connect, internal::clock::Moment};
-
-use super::{TwoClients, acquire, assert_held};
-use crate::support::{
+use testkit::{
     backend::name, eventually, eventually::CONDITION_TIMEOUT, postgres::with_long_connect_timeout,
 };
+
+use super::{TwoClients, acquire, assert_held};
 
 pub async fn lease_of_the_database_keeps_the_service_waiting(f: &TwoClients) {
     let database = connect(&with_long_connect_timeout(&f.backend.url), None)

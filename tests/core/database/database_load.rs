@@ -4,8 +4,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-
-use crate::support::{Backend, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT};
 
 /// Each attempt and each pause has its own snapshot, so vacuum removes rows that died a moment ago.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-
-use crate::support::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT};
 
 /// A role `app` with this setting, which may use fencegate.
 async fn session_of_role(backend: &Backend, setting: &str) -> Session {

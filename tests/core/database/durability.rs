@@ -13,8 +13,7 @@ use fencegate::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::Executor;
-
-use crate::support::{Backend, Postgres, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, Postgres, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
@@ -104,7 +103,7 @@ async fn commit_whose_replication_wait_ends_has_an_unknown_outcome() {
         let write = tokio::spawn({
             let (store, write) = (
                 backend.store.clone(),
-                crate::support::backend::put("f", &token, how, "x"),
+                testkit::backend::put("f", &token, how, "x"),
             );
             async move { store.write(write).await }
         });

@@ -1,13 +1,12 @@
 //! docs/operations.md: databases with protected tables move to another server.
 
 use sqlx::PgPool;
-
-use fencegate::internal::database::schema::migrate;
-
-use crate::support::{
+use testkit::{
     Postgres, Session, folder,
     postgres::{command, run},
 };
+
+use fencegate::internal::database::schema::migrate;
 
 /// The statement on the page, for the new server before the copy.
 fn before_copy() -> &'static str {

@@ -6,8 +6,7 @@ use fencegate::{
 };
 use futures::future::join_all;
 use sqlx::AssertSqlSafe;
-
-use crate::support::{Backend, PgBouncer, Postgres, Session, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, PgBouncer, Postgres, Session, eventually::CONDITION_TIMEOUT};
 
 /// Exactly what fencegate sends.
 const OWN_STARTUP: &str = "application_name=fencegate datestyle='ISO, MDY' timezone=UTC";

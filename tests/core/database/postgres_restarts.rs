@@ -15,8 +15,7 @@ use fencegate::{
 };
 use futures::future::{BoxFuture, join_all};
 use sqlx::{Connection, PgPool};
-
-use crate::support::{
+use testkit::{
     Backend, Postgres, backend::name, eventually, eventually::CONDITION_TIMEOUT, session::ISOLATION_LEVELS,
 };
 
@@ -35,7 +34,7 @@ async fn lease_goes_on_after_a_restart_when_it_is_renewed() {
     backend.put("f", lease.token(), "k", "before").await.unwrap();
     server.restart().await;
     // The token does not write until then: another run of the server may have granted it to another client.
-    let mut session = crate::support::Session::open(&server.url()).await;
+    let mut session = testkit::Session::open(&server.url()).await;
     for isolation in ISOLATION_LEVELS {
         session.begin(isolation).await;
         assert_eq!(

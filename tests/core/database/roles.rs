@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use fencegate::{Locks, Token, connect};
-
-use crate::support::{Backend, Postgres, Session, eventually::in_time, session::ISOLATION_LEVELS};
+use testkit::{Backend, Postgres, Session, eventually::in_time, session::ISOLATION_LEVELS};
 
 /// A role `app` with the right to use the schema, a role `stranger` without it, and a protected table that
 /// both may write to.

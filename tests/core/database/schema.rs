@@ -7,8 +7,7 @@ use fencegate::internal::database::{
     sqlite,
 };
 use sqlx::PgPool;
-
-use crate::support::{
+use testkit::{
     Backend, Postgres, Session,
     eventually::CONDITION_TIMEOUT,
     folder,

@@ -8,8 +8,7 @@ use fencegate::{
     migrate,
 };
 use sqlx::{Executor, PgPool};
-
-use crate::support::{
+use testkit::{
     Backend, Postgres, Session,
     backend::name,
     baseline::{V0_1_1, V0_1_4, V0_1_14},

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use fencegate::{AcquireOptions, connect};
-
-use crate::support::{Backend, Postgres, Session, backend::name, eventually};
+use testkit::{Backend, Postgres, Session, backend::name, eventually};
 
 /// The lease is renewed every two seconds.
 const TTL: Duration = Duration::from_secs(6);

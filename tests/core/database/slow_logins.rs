@@ -7,8 +7,7 @@ use fencegate::{
     internal::database::postgres::{PoolSize, acquire, connect},
 };
 use sqlx::pool::PoolConnection;
-
-use crate::support::{
+use testkit::{
     Postgres, Proxy, Session, eventually,
     eventually::{CONDITION_TIMEOUT, in_time},
 };

@@ -3,8 +3,7 @@
 use std::{fs::File, path::PathBuf, time::Duration};
 
 use fencegate::{SqliteFile, Token};
-
-use crate::support::{
+use testkit::{
     Backend,
     backend::name,
     eventually::{CONDITION_TIMEOUT, in_time},

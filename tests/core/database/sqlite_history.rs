@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use fencegate::{AcquireOptions, Ending, Outcome};
 use sqlx::SqlitePool;
+use testkit::{Backend, backend::name};
 
-use crate::{
-    leases::lock_to_token::{TestLocks, nothing},
-    support::{Backend, backend::name},
-};
+use crate::leases::lock_to_token::{TestLocks, nothing};
 
 const TTL: Duration = Duration::from_secs(30);
 

@@ -4,8 +4,7 @@
 use std::{fs, path::Path};
 
 use fencegate::{DatabaseError, SqliteFile};
-
-use crate::support::folder;
+use testkit::folder;
 
 /// Counts the descriptors of this process that have the file open, also if it has been deleted.
 fn descriptors_of(path: &Path) -> usize {

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{backend::INVALID_DEFECT, folder};
+use testkit::{backend::INVALID_DEFECT, folder};
 
 const TEST_TIME_LIMIT: Duration = Duration::from_secs(90);
 

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use fencegate::{AcquireOptions, DatabaseError, Error, Nonce, internal::lease::LeaseGrant};
+use testkit::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 use super::{FENCE_NAME, LONG_TTL, ProxiedLockService};
-use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 /// Checks that the fence can be acquired, though a lock that was left behind would last for an hour.
 async fn until_free(f: &ProxiedLockService) {

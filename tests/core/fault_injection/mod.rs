@@ -8,8 +8,7 @@ mod cases;
 use std::time::Duration;
 
 use fencegate::{AcquireOptions, Locks, connect};
-
-use crate::support::{self, Backend, Proxy, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, Proxy, eventually::CONDITION_TIMEOUT};
 
 /// A lock service with a client behind a proxy, and a client that reaches it directly.
 pub struct ProxiedLockService {
@@ -23,13 +22,10 @@ pub struct ProxiedLockService {
 }
 
 pub enum RestartableServer {
-    Postgres(support::Postgres),
-    #[cfg(feature = "etcd")]
-    Etcd(support::Etcd),
-    #[cfg(feature = "redis")]
-    Redis(support::Redis),
-    #[cfg(feature = "zookeeper")]
-    ZooKeeper(support::ZooKeeper),
+    Postgres(testkit::Postgres),
+    Etcd(testkit::Etcd),
+    Redis(testkit::Redis),
+    ZooKeeper(testkit::ZooKeeper),
 }
 
 /// With this TTL, a lock that is left behind fails the test.
@@ -52,7 +48,7 @@ impl ProxiedLockService {
     async fn warm_up(self) -> Self {
         for locks in [&self.through, &self.direct] {
             let grant = locks
-                .acquire_grant(&crate::support::backend::name(FENCE_NAME), self.waiting(LONG_TTL))
+                .acquire_grant(&testkit::backend::name(FENCE_NAME), self.waiting(LONG_TTL))
                 .await
                 .unwrap();
             locks.release(&grant.fence, &grant.token).await.unwrap();
@@ -65,11 +61,8 @@ impl RestartableServer {
     pub async fn restart(&mut self) {
         match self {
             Self::Postgres(server) => server.restart().await,
-            #[cfg(feature = "etcd")]
             Self::Etcd(server) => server.restart().await,
-            #[cfg(feature = "redis")]
             Self::Redis(server) => server.restart().await,
-            #[cfg(feature = "zookeeper")]
             Self::ZooKeeper(server) => server.restart().await,
         }
     }
@@ -94,11 +87,8 @@ macro_rules! fault_injection {
 
 fault_injection! {
     postgres
-    #[cfg(feature = "etcd")]
     etcd
-    #[cfg(feature = "redis")]
     redis
-    #[cfg(feature = "zookeeper")]
     zookeeper
     : {
         connection_is_cut_during_an_acquisition
@@ -118,7 +108,7 @@ mod start {
     use super::*;
 
     pub async fn postgres() -> ProxiedLockService {
-        let server = support::Postgres::start().await;
+        let server = testkit::Postgres::start().await;
         let backend = Backend::at(&server.url()).await;
         let proxy = Proxy::start(format!("127.0.0.1:{}", server.port())).await;
         ProxiedLockService {
@@ -133,21 +123,18 @@ mod start {
         }
     }
 
-    #[cfg(feature = "etcd")]
     pub async fn etcd() -> ProxiedLockService {
-        let server = support::Etcd::builder().quick().start().await;
+        let server = testkit::Etcd::builder().quick().start().await;
         with_service(&server.endpoint(), "etcd", RestartableServer::Etcd(server)).await
     }
 
-    #[cfg(feature = "redis")]
     pub async fn redis() -> ProxiedLockService {
-        let server = support::Redis::builder().durable().start().await;
+        let server = testkit::Redis::builder().durable().start().await;
         with_service(&server.endpoint(), "redis", RestartableServer::Redis(server)).await
     }
 
-    #[cfg(feature = "zookeeper")]
     pub async fn zookeeper() -> ProxiedLockService {
-        let server = support::ZooKeeper::start().await;
+        let server = testkit::ZooKeeper::start().await;
         with_service(
             &server.endpoint(),
             "zookeeper",
@@ -156,7 +143,6 @@ mod start {
         .await
     }
 
-    #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
     async fn with_service(endpoint: &str, scheme: &str, server: RestartableServer) -> ProxiedLockService {
         let backend = Backend::with_locks(&format!("{scheme}://{endpoint}")).await;
         let proxy = Proxy::start(endpoint).await;

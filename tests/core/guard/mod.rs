@@ -10,8 +10,7 @@ use std::time::Duration;
 use fencegate::{AcquireOptions, DatabaseError, Error, GuardedPool, Lease};
 use futures::TryStreamExt;
 use sqlx::{Executor, PgPool, postgres::PgPoolOptions};
-
-use crate::support::{
+use testkit::{
     Backend, PgBouncer, Postgres, Proxy, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT,
     session::sqlstate, wait_for_releases,
 };
@@ -163,7 +162,7 @@ async fn job_that_ignores_a_refused_write_has_failed() {
 
 #[tokio::test]
 async fn host_may_be_a_socket_directory() {
-    let folder = crate::support::postgres::folder();
+    let folder = testkit::postgres::folder();
     let server = Postgres::builder().set("unix_socket_directories", folder.path().display());
     let backend = Backend::on(server.start().await).await;
     let options = (*backend.pool().connect_options()).clone();

@@ -8,9 +8,9 @@ use sqlx::{
     Executor, PgPool,
     postgres::{PgListener, PgPoolOptions},
 };
+use testkit::{Backend, Postgres, Session, backend::name, eventually::CONDITION_TIMEOUT};
 
 use super::{HOUR, backends, endings};
-use crate::support::{Backend, Postgres, Session, backend::name, eventually::CONDITION_TIMEOUT};
 
 const BILL: &str = "insert into bill values (5)";
 const BILLS: &str = "select count(*) from bill";

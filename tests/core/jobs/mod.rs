@@ -7,9 +7,8 @@ mod scheduled_times;
 use std::{future::pending, time::Duration};
 
 use fencegate::{AcquireOptions, Ending, Error, Locks};
+use testkit::{Backend, backend::name, eventually::CONDITION_TIMEOUT, wait_for_releases};
 use tokio::{sync::mpsc, time::timeout};
-
-use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT, wait_for_releases};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const LONG_TTL: Duration = Duration::from_secs(30);

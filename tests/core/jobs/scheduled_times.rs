@@ -1,8 +1,7 @@
 //! The forms of a scheduled time. Rust and SQL read each one alike, whatever the session's settings are.
 
 use fencegate::ScheduledTime;
-
-use crate::support::Backend;
+use testkit::Backend;
 
 const TIMES: &[(&str, &str)] = &[
     ("2026-12-26", "2026-12-26T00:00:00Z"),

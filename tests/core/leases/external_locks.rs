@@ -7,8 +7,7 @@ use fencegate::{
     internal::{database::QueueDeadline, lock::RequestTimeout},
 };
 use sha2::{Digest, Sha256};
-
-use crate::support::{
+use testkit::{
     Backend, Etcd, Postgres, Session,
     backend::{etcd_url, name},
     etcd::EtcdLockClient,

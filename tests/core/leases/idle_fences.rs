@@ -9,8 +9,7 @@ use fencegate::{
         fence::{TakeCondition, TakeRequest},
     },
 };
-
-use crate::support::{Backend, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 /// A late `take`, the old token, and a delayed duplicate of its request.
 #[tokio::test]
@@ -18,7 +17,6 @@ async fn old_requests_do_not_get_in_after_their_fence_was_deleted() {
     let backends = [
         Backend::sqlite().await,
         Backend::postgres().await,
-        #[cfg(feature = "etcd")]
         Backend::postgres_and_etcd().await,
     ];
     for backend in backends {

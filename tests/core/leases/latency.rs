@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use testkit::backend::name;
 use tokio::time::timeout;
 
 use super::{RENEWED_TTL, backends, behind_a_proxy};
-use crate::support::backend::name;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_is_lost_by_its_deadline_when_the_database_is_silent() {

@@ -6,9 +6,8 @@ use std::{
 };
 
 use fencegate::{AcquireOptions, Error, Locks, Nonce};
+use testkit::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 use tokio::task::JoinSet;
-
-use crate::support::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
@@ -247,7 +246,7 @@ async fn large_group_is_released_in_batches() {
 
 #[tokio::test]
 async fn group_that_no_transaction_could_enter_is_refused() {
-    let server = crate::support::Postgres::builder().set("max_locks_per_transaction", 10);
+    let server = testkit::Postgres::builder().set("max_locks_per_transaction", 10);
     let backend = Backend::on(server.set("max_connections", 20).migrated().start().await).await;
     let group = backend
         .locks

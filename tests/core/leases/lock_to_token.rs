@@ -23,8 +23,7 @@ use fencegate::{
     },
 };
 use futures::future::{BoxFuture, join_all};
-
-use crate::support::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases};
+use testkit::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases};
 
 const SHORT_TTL: Duration = Duration::from_millis(500);
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -613,7 +612,7 @@ async fn force_release_ends_the_lock_before_the_token() {
                 Box::pin(async move {
                     if let (LockCall::ForceRelease, Some(token)) = (call, token) {
                         store
-                            .write(crate::support::backend::put("f", &token, "k", "x"))
+                            .write(testkit::backend::put("f", &token, "k", "x"))
                             .await
                             .expect("the token is still current");
                     }
@@ -630,7 +629,6 @@ async fn force_release_ends_the_lock_before_the_token() {
     }
 }
 
-#[cfg(feature = "etcd")]
 #[tokio::test]
 async fn slow_renewal_through_a_gateway_of_etcd_keeps_a_lease_of_the_database() {
     let backend = Backend::postgres_and_etcd().await;

@@ -1,6 +1,5 @@
 //! Leases in Rust: renewal, loss and release, where the database grants them.
 
-#[cfg(feature = "etcd")]
 mod external_locks;
 mod idle_fences;
 mod latency;
@@ -25,8 +24,7 @@ use fencegate::{
     AcquireOptions, DatabaseError, Error, Locks, Nonce, connect,
     internal::{lease::LeaseKind, lock::RequestTimeout},
 };
-
-use crate::support::{
+use testkit::{
     Backend, Postgres, Proxy,
     backend::{name, until_queued},
     eventually,

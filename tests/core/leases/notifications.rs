@@ -11,8 +11,7 @@ use fencegate::{
     },
 };
 use futures::StreamExt;
-
-use crate::support::{Backend, PgBouncer, Session, backend::name, eventually::in_time};
+use testkit::{Backend, PgBouncer, Session, backend::name, eventually::in_time};
 
 const TTL: Duration = Duration::from_secs(3600);
 const LISTENERS: &str =

@@ -2,9 +2,9 @@
 
 use fencegate::{AcquireOptions, DatabaseError, Error, Outcome};
 use sqlx::Executor;
+use testkit::Backend;
 
 use super::{LONG_TTL, behind_a_proxy};
-use crate::support::Backend;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outage_fails_finish_but_no_release() {

@@ -7,8 +7,7 @@ use fencegate::{
     AcquireOptions, Nonce,
     internal::{fence::RunRequest, lease::LeaseKind, lock::RequestTimeout},
 };
-
-use crate::support::{Backend, LockCalls, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, LockCalls, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const NONCE: &str = "'6f1c1e1c-35a0-4b0e-9d0c-0d7c3ad3f7a5'";
@@ -180,13 +179,12 @@ async fn retry_is_not_refused_for_its_own_place_in_the_local_queue() {
     );
 }
 
-#[cfg(feature = "etcd")]
 mod etcd {
     use fencegate::{DatabaseError, Error, internal::lock::LockRequest};
     use tokio::time::timeout;
 
     use super::*;
-    use crate::support::backend::etcd_url;
+    use testkit::backend::etcd_url;
 
     #[tokio::test]
     async fn retry_gets_its_lease_after_a_restart() {

@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use fencegate::{Error, GuardedPool, Lease, connect};
 use sqlx::PgPool;
-use tokio::{
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
-use tokio_util::sync::CancellationToken;
-
-use crate::support::{
+use testkit::{
     Backend, Proxy, Session,
     backend::until_queued,
     eventually::{CONDITION_TIMEOUT, in_time},
     postgres::with_long_connect_timeout,
 };
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
 
 /// No lease ends by itself, so a fence that moves was released.
 const LONG_TTL: Duration = Duration::from_secs(300);
@@ -168,17 +167,15 @@ async fn few_fences_move_in_postgres() {
     few_fences_move_when_workers_join_and_leave(None).await;
 }
 
-#[cfg(feature = "etcd")]
 #[tokio::test]
 async fn few_fences_move_in_etcd() {
-    let etcd = crate::support::Etcd::start().await;
-    few_fences_move_when_workers_join_and_leave(Some(crate::support::backend::etcd_url(&etcd))).await;
+    let etcd = testkit::Etcd::start().await;
+    few_fences_move_when_workers_join_and_leave(Some(testkit::backend::etcd_url(&etcd))).await;
 }
 
-#[cfg(feature = "zookeeper")]
 #[tokio::test]
 async fn few_fences_move_in_zookeeper() {
-    let zookeeper = crate::support::ZooKeeper::start().await;
+    let zookeeper = testkit::ZooKeeper::start().await;
     let url = format!("zookeeper://{}", zookeeper.endpoint());
     few_fences_move_when_workers_join_and_leave(Some(url)).await;
 }
@@ -273,10 +270,9 @@ async fn no_step_is_lost_in_postgres() {
     no_step_is_lost_when_a_worker_is_cut_off(None).await;
 }
 
-#[cfg(feature = "etcd")]
 #[tokio::test]
 async fn no_step_is_lost_in_etcd() {
-    let etcd = crate::support::Etcd::start().await;
+    let etcd = testkit::Etcd::start().await;
     no_step_is_lost_when_a_worker_is_cut_off(Some(etcd.endpoint().to_string())).await;
 }
 

@@ -10,8 +10,7 @@ use fencegate::{
     },
 };
 use futures::future::join_all;
-
-use crate::support::{Backend, Session, backend::name, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, Session, backend::name, eventually::CONDITION_TIMEOUT};
 
 /// Returns locks on two connections. Each acquisition evaluates `delay` in the database.
 async fn slowed_locks(backend: &Backend, session: &mut Session, delay: &str) -> Locks {

@@ -6,8 +6,7 @@ use fencegate::internal::{
     database::postgres::{PoolSize, PrimaryPool, begin, connect},
     store::{Store, postgres::PostgresStore},
 };
-
-use crate::support::{
+use testkit::{
     Backend, Proxy, Session, backend::put, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,
 };
 

@@ -5,8 +5,7 @@ use std::{process::Command, time::Duration};
 use fencegate::{Locks, LocksOptions};
 use futures::future::join_all;
 use sqlx::{Executor, PgPool, postgres::PgPoolOptions};
-
-use crate::support::{Backend, Proxy, Session, postgres::with_long_connect_timeout};
+use testkit::{Backend, Proxy, Session, postgres::with_long_connect_timeout};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 const BURST: usize = 50;

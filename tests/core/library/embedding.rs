@@ -15,8 +15,7 @@ use fencegate::{
     Outcome, SqliteFile,
 };
 use sqlx::{Executor, PgPool};
-
-use crate::support::{
+use testkit::{
     Backend, Proxy, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,
 };
 
@@ -62,11 +61,10 @@ async fn lease_lasts_while_the_program_blocks_its_runtime() {
     lease.begin(&pool).await.unwrap().commit().await.unwrap();
 }
 
-#[cfg(feature = "etcd")]
 #[tokio::test]
 async fn lease_from_etcd_lasts_while_the_program_blocks_its_runtime() {
     let backend = Backend::postgres_and_etcd().await;
-    let etcd = crate::support::backend::etcd_url(backend.etcd.as_ref().unwrap());
+    let etcd = testkit::backend::etcd_url(backend.etcd.as_ref().unwrap());
     let locks = fencegate::connect(&backend.url, Some(&etcd)).await.unwrap();
     let lease = locks.acquire("f", TTL).await.unwrap();
     lease

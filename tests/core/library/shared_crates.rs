@@ -3,8 +3,6 @@
 
 use std::{collections::BTreeSet, fs, process::Command};
 
-use crate::support;
-
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const RECOMMENDED: &str =
@@ -57,7 +55,7 @@ const ALLOWED: &[(&str, &str)] = &[
 
 /// Returns each crate's name with each of its features, in a program with these further dependencies.
 fn features(dependencies: &str) -> BTreeSet<(String, String)> {
-    let folder = support::folder("program");
+    let folder = testkit::folder("program");
     fs::create_dir(folder.path().join("src")).unwrap();
     fs::write(folder.path().join("src/lib.rs"), "").unwrap();
     fs::write(

@@ -3,13 +3,13 @@
 use std::{path::Path, time::Duration};
 
 use fencegate::{Error, Locks};
-
-use super::{RecoveryScenario, SecondLease};
-use crate::support::{
+use testkit::{
     Backend, Etcd, Redis, ZooKeeper,
     backend::{etcd_url, name},
     folder,
 };
+
+use super::{RecoveryScenario, SecondLease};
 
 /// Short, because a restored lock service has the first client's lock until it expires.
 const SHORT_TTL: Duration = Duration::from_secs(3);

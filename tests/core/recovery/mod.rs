@@ -7,7 +7,6 @@
 //! 3. The server goes back to the saved state.
 //! 4. The next client acquires the fence, and only its token writes. The programs were not restarted.
 
-#[cfg(all(feature = "etcd", feature = "redis", feature = "zookeeper"))]
 mod lock_services;
 mod postgres;
 
@@ -17,8 +16,7 @@ use fencegate::{
     AcquireOptions, Error, Token,
     internal::{database::QueueDeadline, store::Version},
 };
-
-use crate::support::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 /// Whether the second client still has its lease in step 4.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

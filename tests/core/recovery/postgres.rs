@@ -4,18 +4,16 @@
 use std::{path::Path, time::Duration};
 
 use fencegate::{AcquireOptions, DatabaseError, Error};
+use testkit::{
+    Backend, Postgres, Proxy, Session,
+    backend::name,
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    postgres::{command, run},
+};
 
 use super::{RecoveryScenario, SecondLease};
-use crate::{
-    database::durability::{interrupt, require_standby},
-    support::{
-        Backend, Postgres, Proxy, Session,
-        backend::name,
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        postgres::{command, run},
-    },
-};
+use crate::database::durability::{interrupt, require_standby};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
@@ -56,7 +54,7 @@ async fn nothing_enters(server: &Postgres, scenario: &RecoveryScenario<'_>) {
         .until(&format!("select coalesce(({renewable}), true)"))
         .await;
     for token in &scenario.tokens {
-        for isolation in crate::support::session::ISOLATION_LEVELS {
+        for isolation in testkit::session::ISOLATION_LEVELS {
             session.begin(isolation).await;
             let refusal = session.enter("f", token).await.unwrap_err();
             assert!(["ZF001", "ZF002"].contains(&&*refusal), "{refusal}");
@@ -232,7 +230,7 @@ async fn dump_is_restored_into_the_same_cluster() {
     let (primary, _proxy, backend) = start().await;
     let mut scenario = RecoveryScenario::begin(&backend, LONG_TTL).await;
     let dump = run(command("pg_dump").args(["--schema=fencegate", &primary.url()]));
-    let folder = crate::support::folder("dump");
+    let folder = testkit::folder("dump");
     let file = folder.path().join("dump.sql");
     std::fs::write(&file, dump).unwrap();
     scenario.go_on().await;

@@ -1,8 +1,7 @@
 //! Only the current token writes: `fencegate.enter` in a transaction, and in a single statement.
 
 use fencegate::Token;
-
-use crate::support::{
+use testkit::{
     Backend, Session,
     session::{ISOLATION_LEVELS, sqlstate},
 };

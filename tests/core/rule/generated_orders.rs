@@ -6,8 +6,7 @@
 use std::collections::HashMap;
 
 use sha2::{Digest, Sha256};
-
-use crate::support::{
+use testkit::{
     Backend, Session,
     random::{Random, seeds},
     session::ISOLATION_LEVELS,

@@ -10,9 +10,8 @@ use std::{
 
 use fencegate::Token;
 use sqlx::{AssertSqlSafe, Executor, PgPool};
+use testkit::{Backend, Postgres, Session, random::Random, session::ISOLATION_LEVELS};
 use tokio::task::JoinSet;
-
-use crate::support::{Backend, Postgres, Session, random::Random, session::ISOLATION_LEVELS};
 
 #[derive(Debug, Clone, Copy)]
 enum Step {

@@ -1,11 +1,9 @@
 //! Sessions that have called `enter_session`: the next holder terminates these, and no others.
 
 use fencegate::Token;
+use testkit::{Backend, Postgres, Session};
 
-use crate::{
-    database::roles::database_of_ordinary_owner,
-    support::{Backend, Postgres, Session},
-};
+use crate::database::roles::database_of_ordinary_owner;
 
 /// Returns a session that has entered the fence `f`, and has dropped its advisory locks.
 async fn reset_session(url: &str) -> (Session, Token) {

@@ -5,8 +5,7 @@ use std::{sync::Arc, time::Duration};
 use backon::{ExponentialBuilder, Retryable};
 use fencegate::{Error, FencedTransaction, Isolation, SqliteFile, enter};
 use sqlx::{Connection, Executor, PgPool};
-
-use crate::support::{self, Backend, PgBouncer, backend::name, session::sqlstate, wait_for_releases};
+use testkit::{Backend, PgBouncer, backend::name, session::sqlstate, wait_for_releases};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 const ISOLATION_LEVELS: [Isolation; 3] = [
@@ -70,7 +69,7 @@ async fn lease_writes_until_it_is_over() {
 
 #[tokio::test]
 async fn lease_writes_to_sqlite_until_it_is_over() {
-    let folder = support::folder("store");
+    let folder = testkit::folder("store");
     let path = folder.path().join("store.db");
     let locks = fencegate::connect(&format!("sqlite:{}", path.display()), None)
         .await
@@ -122,7 +121,7 @@ async fn fence_is_entered_in_a_transaction_and_outside_savepoints() {
     let mut connection = pool.acquire().await.unwrap();
     let entered = enter(&mut connection, &name("f"), &f).await;
     assert!(matches!(entered, Err(Error::NotInTransaction)), "{entered:?}");
-    for isolation in support::session::ISOLATION_LEVELS {
+    for isolation in testkit::session::ISOLATION_LEVELS {
         let begin = sqlx::AssertSqlSafe(format!("begin isolation level {isolation}"));
         let mut transaction = pool.begin_with(begin).await.unwrap();
         transaction

@@ -6,8 +6,7 @@ use fencegate::{
     Token,
     internal::store::{Change, Condition, StoreError, Write},
 };
-
-use crate::support::{
+use testkit::{
     Backend,
     backend::{name, put},
     eventually,

@@ -11,8 +11,7 @@ use fencegate::{
 };
 use futures::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::{Backend, Postgres, backend::put, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, Postgres, backend::put, eventually, eventually::CONDITION_TIMEOUT};
 
 /// Patches the record `k` on as many connections as transactions may have.
 async fn patch_at_once(backend: &Backend, token: &fencegate::Token) -> Vec<Result<WriteResult, StoreError>> {

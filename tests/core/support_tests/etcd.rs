@@ -1,9 +1,7 @@
 use std::time::Duration;
 
 use etcd_client::Client;
-
-use crate::support::eventually::CONDITION_TIMEOUT;
-use crate::support::{Etcd, eventually};
+use testkit::{Etcd, eventually, eventually::CONDITION_TIMEOUT};
 
 #[tokio::test]
 async fn keys_survive_kill_9_and_restart() {

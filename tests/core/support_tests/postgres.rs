@@ -1,8 +1,7 @@
 use std::time::Duration;
 
 use sqlx::{Connection, Executor, PgConnection};
-
-use crate::support::{Postgres, Session};
+use testkit::{Postgres, Session};
 
 #[tokio::test]
 async fn log_segments_can_have_their_full_size() {
@@ -56,7 +55,7 @@ async fn kill_9_ends_backends_that_are_busy_or_stopped() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn kill_9_leaves_no_shared_memory() {
-    use crate::support::{eventually, eventually::CONDITION_TIMEOUT};
+    use testkit::{eventually, eventually::CONDITION_TIMEOUT};
 
     let mut server = Postgres::start().await;
     let pid_file = std::fs::read_to_string(server.data().join("postmaster.pid")).unwrap();

@@ -5,10 +5,12 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Signal, kill_process};
-
-use crate::support::eventually::CONDITION_TIMEOUT;
-use crate::support::process::{descendants, is_alive, pid};
-use crate::support::{Postgres, Process, eventually, folder, ports};
+use testkit::{
+    Postgres, Process, eventually,
+    eventually::CONDITION_TIMEOUT,
+    folder, ports,
+    process::{descendants, is_alive, pid},
+};
 
 #[tokio::test]
 async fn killed_test_leaves_no_process_and_no_folder() {

@@ -2,11 +2,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use testkit::{
+    Proxy, eventually,
+    eventually::{CONDITION_TIMEOUT, in_time},
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-
-use crate::support::eventually::{CONDITION_TIMEOUT, in_time};
-use crate::support::{Proxy, eventually};
 
 /// Long enough for an echo to come back if nothing holds it up.
 const SHORT_SILENCE: Duration = Duration::from_millis(200);

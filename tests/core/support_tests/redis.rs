@@ -1,6 +1,5 @@
 use redis::AsyncCommands;
-
-use crate::support::Redis;
+use testkit::Redis;
 
 #[tokio::test]
 async fn keys_survive_kill_9_and_restart() {

@@ -1,6 +1,5 @@
+use testkit::ZooKeeper;
 use zookeeper_client::{Acls, Client, CreateMode};
-
-use crate::support::ZooKeeper;
 
 #[tokio::test]
 async fn znodes_survive_kill_9_and_restart() {

@@ -3,7 +3,7 @@
 
 use std::process::Output;
 
-use crate::support::{Backend, PgBouncer, Session, postgres::command};
+use testkit::{Backend, PgBouncer, Session, postgres::command};
 
 async fn backend() -> (Backend, Session) {
     let backend = Backend::postgres().await;
@@ -111,7 +111,7 @@ async fn psql_writes_with_the_token_of_its_connection() {
 #[tokio::test]
 async fn connection_token_is_refused_after_the_handover() {
     let (backend, mut holder) = backend().await;
-    for isolation in crate::support::session::ISOLATION_LEVELS {
+    for isolation in testkit::session::ISOLATION_LEVELS {
         let token = holder.text("select fencegate.take('f')").await;
         let mut program = backend.session().await;
         program

@@ -1,6 +1,6 @@
 //! Fence columns with a prefix. `generated_writes` covers partitions and child tables.
 
-use crate::support::{Backend, Session};
+use testkit::{Backend, Session};
 
 const PROTECT: &str = "select fencegate.protect('t', fence_column => 'tenant', fence_prefix => 'tenant:')";
 

@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::protected_tables::{OPTIONAL, with};
-use crate::support::{
+use testkit::{
     Backend, Session,
     random::{Random, seeds},
     session::ISOLATION_LEVELS,
 };
+
+use super::protected_tables::{OPTIONAL, with};
 
 const FENCES: [&str; 3] = ["f", "g", "h"];
 const PREFIXES: [&str; 2] = ["", "tenant:"];

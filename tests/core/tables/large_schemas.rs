@@ -1,7 +1,8 @@
 //! Protections of many tables and partitions: what they lock, rewrite and read.
 
+use testkit::Session;
+
 use super::protected_tables::with;
-use crate::support::Session;
 
 const PARTITIONS: &str = "
     create table t (id int, fence text) partition by list (id);

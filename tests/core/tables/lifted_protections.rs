@@ -1,6 +1,6 @@
 //! `lift_protection`: a table's owner writes without a token, in one transaction.
 
-use crate::support::{Backend, Session, session::ISOLATION_LEVELS};
+use testkit::{Backend, Session, session::ISOLATION_LEVELS};
 
 const LIFT: &str = "select fencegate.lift_protection('t')";
 const WRITE: &str = "insert into t values (1)";

@@ -1,8 +1,7 @@
 //! A session that has logged in with the hash of a token, as under `fencegate run` with PGAPPNAME.
 
 use fencegate::Token;
-
-use crate::support::{Backend, Session, session::ISOLATION_LEVELS};
+use testkit::{Backend, Session, session::ISOLATION_LEVELS};
 
 const INSERT: &str = "insert into t values (1)";
 

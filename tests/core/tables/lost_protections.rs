@@ -2,10 +2,10 @@
 
 use fencegate::internal::database::schema::migrate;
 use sqlx::PgPool;
+use testkit::Backend;
 use tracing::instrument::WithSubscriber;
 
 use super::protected_tables::with;
-use crate::support::Backend;
 
 const LOST: &str = "select coalesce(string_agg(protected_table, ' '), '') from fencegate.lost_protections()";
 const KNOWN: &str = "

@@ -2,8 +2,9 @@
 //!
 //! The other files of this folder try the ways to write in this mode, too.
 
+use testkit::{Backend, Session, session::ISOLATION_LEVELS};
+
 use super::{login_hashes::open, protected_tables::with};
-use crate::support::{Backend, Session, session::ISOLATION_LEVELS};
 
 const INSERT: &str = "insert into t values (1)";
 

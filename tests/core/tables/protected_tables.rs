@@ -2,8 +2,7 @@
 
 use fencegate::Token;
 use regex::Regex;
-
-use crate::support::{Backend, Postgres, Session, session::ISOLATION_LEVELS};
+use testkit::{Backend, Postgres, Session, session::ISOLATION_LEVELS};
 
 /// The argument of `protect` for optional mode. The session of such a table requires a token, so the same
 /// writes are refused as with one fence.
@@ -534,7 +533,7 @@ async fn logical_replication_is_refused() {
     );
     table.session.must(&subscription).await;
     publisher.must("insert into t values (1)").await;
-    crate::support::eventually(crate::support::eventually::CONDITION_TIMEOUT, async || {
+    testkit::eventually(testkit::eventually::CONDITION_TIMEOUT, async || {
         table
             .backend
             .postgres
@@ -665,7 +664,7 @@ async fn broken_protections_are_listed() {
     );
     table.session.must("create role app; grant all on t to app").await;
     let warned = table.backend.postgres.as_mut().unwrap();
-    let protect = crate::support::postgres::command("psql")
+    let protect = testkit::postgres::command("psql")
         .args([
             "-X",
             "-c",

@@ -1,6 +1,6 @@
 //! The record of the latest write that each protected table has refused.
 
-use crate::support::{
+use testkit::{
     Backend, Postgres, Session, folder,
     postgres::{command, run},
 };

@@ -7,8 +7,7 @@ use fencegate::{
     internal::fence::rejections::{RejectionLog, RejectionSource},
 };
 use futures::poll;
-
-use crate::support::{self, Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 #[tokio::test]
 async fn report_mode_lets_writes_pass_and_stores_them() {
@@ -238,7 +237,7 @@ async fn refusals_in_postgres_are_counted() {
 
 #[tokio::test]
 async fn refusals_in_sqlite_are_counted() {
-    let folder = support::folder("store");
+    let folder = testkit::folder("store");
     let path = folder.path().join("store.db");
     let locks = fencegate::connect(&format!("sqlite:{}", path.display()), None)
         .await

@@ -1,7 +1,8 @@
 //! Tables whose column names the fence of each row: a statement is checked once for each fence, and no row gets past that.
 
+use testkit::{Postgres, Session, postgres::command, session::ISOLATION_LEVELS};
+
 use super::protected_tables::{OPTIONAL, twins, with};
-use crate::support::{Postgres, Session, postgres::command, session::ISOLATION_LEVELS};
 
 /// Two fences may be one in the column's collation.
 #[tokio::test]
@@ -426,7 +427,7 @@ async fn logical_replication_of_rows_is_refused() {
     );
     table.session.must(&subscription).await;
     publisher.must("insert into t values (1, 'f')").await;
-    crate::support::eventually(crate::support::eventually::CONDITION_TIMEOUT, async || {
+    testkit::eventually(testkit::eventually::CONDITION_TIMEOUT, async || {
         let server = table.backend.postgres.as_mut().unwrap();
         server.process().log().contains("write to public.t refused")
     })

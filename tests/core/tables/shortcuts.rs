@@ -2,13 +2,13 @@
 //! check must not outlive its statement.
 
 use fencegate::internal::database::schema::SCRIPT;
-
-use super::protected_tables::{OPTIONAL, twins, with};
-use crate::support::{
+use testkit::{
     Backend, Session,
     baseline::{V0_1_14, V0_2_0},
     postgres::{command, run},
 };
+
+use super::protected_tables::{OPTIONAL, twins, with};
 
 const MODES: [&str; 3] = ["fence => 'f'", "fence_column => 'fence'", OPTIONAL];
 /// A statement on the parent fires no statement trigger of `t`, so only the row triggers stand in its way.

@@ -1,9 +1,9 @@
 //! The record that a write has carried a token of `fencegate run`.
 
 use fencegate::Token;
+use testkit::{Backend, Session};
 
 use super::login_hashes::{log_in, open};
-use crate::support::{Backend, Session};
 
 const LISTED: &str = "select string_agg(name, ' ' order by name) from fencegate.jobs_without_token()";
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 use fencegate::internal::gateway::Config;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use serde_json::json;
+use testkit::{Proxy, eventually, eventually::CONDITION_TIMEOUT};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
     operations::outages::until_metric,
-    support::{Proxy, eventually, eventually::CONDITION_TIMEOUT},
 };
 
 /// Starts a gateway whose requests to etcd pass a proxy.

@@ -2,12 +2,11 @@
 //! transaction is the only guard.
 
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-
-use crate::support::{
+use testkit::{
     Backend, Session,
     gateway::{HttpClient, HttpRequest, assert_json},
 };
+use tokio::net::TcpListener;
 
 #[path = "../../../examples/axum_handler.rs"]
 #[allow(dead_code, reason = "it is also a program")]

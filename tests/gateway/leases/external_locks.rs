@@ -5,6 +5,12 @@ use std::time::Duration;
 use fencegate::internal::connect;
 use futures::future::join_all;
 use serde_json::json;
+use testkit::{
+    etcd::EtcdLockClient,
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpResponse, assert_json},
+};
 use tokio::io::AsyncWriteExt;
 use zookeeper_client::{Acls, Client as ZookeeperClient, CreateMode, Error as ZookeeperError};
 
@@ -12,12 +18,6 @@ use super::tokens::{assert_stale, fenced_requests};
 use crate::{
     in_process_gateway::GatewayBackend,
     records::bulk_writes::{begin_stream, chunk},
-    support::{
-        etcd::EtcdLockClient,
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpResponse, assert_json},
-    },
 };
 
 /// A program that locks without fencegate.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use fencegate::internal::lock::{LockRequest, etcd::EtcdLocks};
+use testkit::LockCalls;
 
 use crate::in_process_gateway::GatewayBackend;
-use crate::support::LockCalls;
 
 #[tokio::test]
 async fn request_with_the_same_label_is_told_what_was_seen() {

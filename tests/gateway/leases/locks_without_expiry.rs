@@ -1,16 +1,14 @@
 //! Locks that were copied from another etcd or ZooKeeper. They belong to no lease or session, and never expire.
 
 use serde_json::{Value, json};
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{Program, assert_json},
+};
 use zookeeper_client::{Acls, CreateMode};
 
-use crate::{
-    in_process_gateway::GatewayBackend,
-    support::{
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{Program, assert_json},
-    },
-};
+use crate::in_process_gateway::GatewayBackend;
 
 const QUEUES: &str = "fencegate/locks";
 

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use fencegate::client::Client;
 use serde_json::json;
+use testkit::{eventually, eventually::CONDITION_TIMEOUT};
 
-use crate::{
-    in_process_gateway::sqlite_gateway,
-    support::{eventually, eventually::CONDITION_TIMEOUT},
-};
+use crate::in_process_gateway::sqlite_gateway;
 
 const NONCE: &str = "9f86d081884c7d659a2feaa0c55ad015";
 

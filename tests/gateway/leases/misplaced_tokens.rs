@@ -2,16 +2,16 @@
 
 use fencegate::internal::gateway::Config;
 use serde_json::json;
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpClient, assert_json, number},
+};
 
 use super::tokens::fenced_requests;
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
     rows::ServedTables,
-    support::{
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient, assert_json, number},
-    },
 };
 
 on_every_store! {

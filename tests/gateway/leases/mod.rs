@@ -17,17 +17,17 @@ mod zookeeper_leases;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::{
+    Proxy, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, assert_json, lease, number},
+};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use self::tokens::{assert_stale, until_free};
 use crate::{
     in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_client},
     operations::outages::until_metric,
-    support::{
-        Proxy, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, assert_json, lease, number},
-    },
 };
 
 on_every_store! {

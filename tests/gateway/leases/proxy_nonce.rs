@@ -10,11 +10,9 @@ use std::{
 
 use fencegate::internal::gateway::Config;
 use serde_json::{Value, json};
+use testkit::{Proxy, Session, eventually, eventually::CONDITION_TIMEOUT};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_gateway},
-    support::{Proxy, Session, eventually, eventually::CONDITION_TIMEOUT},
-};
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_gateway};
 
 const NONCE: &str = "9f86d081884c7d659a2feaa0c55ad015";
 const OTHER_NONCE: &str = "60303ae22b998861bce3b28f33eec1be";

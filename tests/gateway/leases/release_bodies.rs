@@ -1,11 +1,9 @@
 //! Releases that have a body, although their options belong in the query.
 
 use serde_json::json;
+use testkit::gateway::{HttpClient, HttpResponse, lease};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_client},
-    support::gateway::{HttpClient, HttpResponse, lease},
-};
+use crate::in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_client};
 
 on_every_store! {
     job_is_done_only_if_its_release_says_so

@@ -7,16 +7,14 @@ use fencegate::{
     client::{Client, ClientError, WriteOptions},
 };
 use serde_json::{Value, json};
+use testkit::{
+    eventually,
+    eventually::{CONDITION_TIMEOUT, in_time},
+    gateway::{ClientsFile, HttpClient, HttpRequest},
+};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::{
-        eventually,
-        eventually::{CONDITION_TIMEOUT, in_time},
-        gateway::{ClientsFile, HttpClient, HttpRequest},
-    },
-};
+use crate::in_process_gateway::{GatewayBackend, sqlite_client};
 
 fn advise(client: &HttpClient, slot: &str, body: Value) -> HttpRequest {
     client

@@ -2,11 +2,9 @@
 
 use fencegate::{AcquireOptions, Nonce, client::Client, internal::gateway::Config};
 use serde_json::json;
+use testkit::gateway::ClientsFile;
 
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_gateway},
-    support::gateway::ClientsFile,
-};
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_gateway};
 
 on_every_store! {
     waiter_gets_the_slot_that_is_free_first

@@ -2,15 +2,13 @@
 
 use reqwest::header::HeaderValue;
 use serde_json::json;
-
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::{
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, HttpRequest, encode, number},
-    },
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, HttpRequest, encode, number},
 };
+
+use crate::in_process_gateway::{GatewayBackend, sqlite_client};
 
 on_every_store! {
     only_the_current_token_writes

@@ -1,8 +1,9 @@
 //! A lease in ZooKeeper outlives the process that acquired it.
 
 use serde_json::json;
+use testkit::gateway::Program;
 
-use crate::{in_process_gateway::GatewayBackend, support::gateway::Program};
+use crate::in_process_gateway::GatewayBackend;
 
 #[tokio::test]
 async fn lease_passes_between_gateways_and_commands() {

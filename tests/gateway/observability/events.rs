@@ -1,6 +1,11 @@
 //! `GET /v1/events`: server-sent events, and resuming after a lost connection.
 
 use serde_json::{Value, json};
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, assert_json, number},
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpSocket,
@@ -9,11 +14,6 @@ use tokio::{
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway},
     rows::ServedTables,
-    support::{
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, assert_json, number},
-    },
 };
 
 on_every_store! {

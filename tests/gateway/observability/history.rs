@@ -5,15 +5,13 @@ use std::time::Duration;
 use fencegate::{Outcome, RunOptions, SkipReason, client::Client, internal::lease::LeaseProvider};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
-
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_gateway},
-    support::{
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient, assert_json},
-    },
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpClient, assert_json},
 };
+
+use crate::in_process_gateway::{GatewayBackend, sqlite_gateway};
 
 on_every_store! {
     history_tells_how_each_lease_ended

@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use fencegate::internal::{connect, gateway::Config};
 use serde_json::json;
+use testkit::{
+    Backend, Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpClient},
+};
 use tokio::net::TcpListener;
 
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway},
-    support::{
-        Backend, Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient},
-    },
-};
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway};
 
 const TABLES: &str = "
     create table invoice (id int); create table payment (tenant int);

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::{eventually, eventually::CONDITION_TIMEOUT, gateway::HttpClient},
-};
+use testkit::{eventually, eventually::CONDITION_TIMEOUT, gateway::HttpClient};
+
+use crate::in_process_gateway::{GatewayBackend, sqlite_client};
 
 on_every_store! {
     requests_leases_and_writes_are_counted

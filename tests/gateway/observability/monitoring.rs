@@ -9,16 +9,16 @@ use fencegate::internal::gateway::Config;
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::{
+    Process, eventually,
+    eventually::CONDITION_TIMEOUT,
+    folder, installed_programs,
+    ports::{Port, with_free_ports},
+};
 
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
     rows::ServedTables,
-    support::{
-        Process, eventually,
-        eventually::CONDITION_TIMEOUT,
-        folder, installed_programs,
-        ports::{Port, with_free_ports},
-    },
 };
 
 const RULES: &str = include_str!("../../../deploy/prometheus/alerts.yml");
@@ -95,7 +95,7 @@ impl Prometheus {
 
 #[test]
 fn alert_rules_pass_their_tests() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/prometheus");
+    let folder = Path::new(env!("CARGO_WORKSPACE_DIR")).join("deploy/prometheus");
     let mut command = Command::new(program("promtool"));
     command
         .current_dir(folder)

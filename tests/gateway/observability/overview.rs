@@ -1,15 +1,13 @@
 //! `GET /v1/troubles`: the state of each job, and the holders.
 
 use serde_json::{Value, json};
-
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway},
-    support::{
-        Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, assert_json},
-    },
+use testkit::{
+    Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, assert_json},
 };
+
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway};
 
 on_every_store! {
     lock_with_a_waiter_comes_before_older_ones

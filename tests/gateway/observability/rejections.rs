@@ -11,16 +11,16 @@ use fencegate::{
 };
 use futures::future::join_all;
 use serde_json::{Value, json};
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpClient, assert_json, number},
+};
 
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client},
     leases::tokens::fenced_requests,
     records::transactions::until_accepted,
-    support::{
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient, assert_json, number},
-    },
 };
 
 on_every_store! {

@@ -1,14 +1,12 @@
 //! A gateway whose log is not read.
 
+use testkit::{eventually::in_time, gateway::Program};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     net::unix::pipe,
 };
 
-use crate::{
-    operations::outages::until_metric,
-    support::{eventually::in_time, gateway::Program},
-};
+use crate::operations::outages::until_metric;
 
 #[tokio::test]
 async fn gateway_renews_leases_and_counts_the_lines_that_it_drops() {

@@ -13,12 +13,10 @@ use axum::{
     routing::post,
 };
 use serde_json::json;
+use testkit::{eventually, eventually::CONDITION_TIMEOUT, gateway::Program, ports::Port};
 use tokio::net::TcpListener;
 
-use crate::{
-    in_process_gateway::GatewayBackend,
-    support::{eventually, eventually::CONDITION_TIMEOUT, gateway::Program, ports::Port},
-};
+use crate::in_process_gateway::GatewayBackend;
 
 /// The bodies that a collector received, in protobuf.
 type ReceivedSpans = Arc<Mutex<Vec<Bytes>>>;

@@ -4,17 +4,15 @@ use std::process::Command;
 
 use serde_json::json;
 use tempfile::TempDir;
-
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_gateway},
-    support::{
-        Process, folder,
-        gateway::{ClientsFile, HttpClient, Program},
-        installed_programs,
-        ports::{Port, with_free_ports},
-        readiness_probe,
-    },
+use testkit::{
+    Process, folder,
+    gateway::{ClientsFile, HttpClient, Program},
+    installed_programs,
+    ports::{Port, with_free_ports},
+    readiness_probe,
 };
+
+use crate::in_process_gateway::{GatewayBackend, sqlite_gateway};
 
 const MODULES: [&str; 4] = ["mpm_event", "authz_core", "proxy", "proxy_http"];
 

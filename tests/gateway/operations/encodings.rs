@@ -9,14 +9,12 @@ use fencegate::{
 };
 use futures::future::join_all;
 use rustix::process::Signal;
-
-use crate::{
-    in_process_gateway::GatewayBackend,
-    support::{
-        Session,
-        gateway::{HttpClient, Program, ProgramOutput, encode},
-    },
+use testkit::{
+    Session,
+    gateway::{HttpClient, Program, ProgramOutput, encode},
 };
+
+use crate::in_process_gateway::GatewayBackend;
 
 /// The version of the migration `repair_cut_characters`.
 const REPAIR: i64 = 20270104000100;

@@ -8,16 +8,14 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use rustix::process::Signal;
 use serde_json::json;
+use testkit::{
+    Postgres, Process, Proxy, Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, Program},
+};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{
-    in_process_gateway::GatewayBackend,
-    support::{
-        Postgres, Process, Proxy, Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, Program},
-    },
-};
+use crate::in_process_gateway::GatewayBackend;
 
 /// A busy machine gets more than the five seconds that are the aim.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(15);

@@ -9,19 +9,19 @@ use fencegate::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::{
+    Process, Proxy, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{
+        HttpClient, Program,
+        load_balancer::{HAPROXY, start, start_haproxy},
+    },
+    ports::Port,
+};
 
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
     rows::ServedTables,
-    support::{
-        Process, Proxy, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{
-            HttpClient, Program,
-            load_balancer::{HAPROXY, start, start_haproxy},
-        },
-        ports::Port,
-    },
 };
 
 const NGINX: &str = include_str!("../../../deploy/nginx/nginx.conf");

@@ -1,8 +1,7 @@
 //! A managed database: no role is a superuser, and like Amazon Aurora the server does not tell its timeline.
 
 use serde_json::json;
-
-use crate::support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::Program};
+use testkit::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::Program};
 
 const ROLES: &str = include_str!("../../../deploy/production/roles.sql");
 

@@ -5,16 +5,16 @@ use std::time::Duration;
 use fencegate::internal::{connect, gateway::Config};
 use futures::future::join_all;
 use serde_json::json;
+use testkit::{
+    Postgres, Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, record},
+};
 use tokio::{io::AsyncWriteExt, net::TcpListener};
 
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway, SHORT_TIMEOUT},
     leases::tokens::{assert_stale, fenced_requests},
-    support::{
-        Postgres, Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, record},
-    },
 };
 
 /// Waits for a metric.

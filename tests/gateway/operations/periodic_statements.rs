@@ -6,12 +6,10 @@ use fencegate::{
     RefusalReason,
     internal::fence::rejections::{Rejection, RejectionSource},
 };
+use testkit::{Backend, backend::name};
 use time::OffsetDateTime;
 
-use crate::{
-    read_counts,
-    support::{Backend, backend::name},
-};
+use crate::read_counts;
 
 const ROWS: u32 = 10_000;
 

@@ -1,12 +1,9 @@
 //! A restart of Postgres: the token writes again when its lease was renewed, and the gateway does that by itself.
 
 use serde_json::json;
+use testkit::{Session, eventually, eventually::CONDITION_TIMEOUT, gateway::number};
 
-use crate::{
-    in_process_gateway::GatewayBackend,
-    leases::tokens::fenced_requests,
-    support::{Session, eventually, eventually::CONDITION_TIMEOUT, gateway::number},
-};
+use crate::{in_process_gateway::GatewayBackend, leases::tokens::fenced_requests};
 
 async fn assert_restarts_go_unnoticed(mut backend: GatewayBackend) {
     let client = backend.client().await;

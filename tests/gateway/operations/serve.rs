@@ -3,16 +3,16 @@
 use futures::future::join_all;
 use rustix::process::Signal;
 use serde_json::json;
+use testkit::{
+    PgBouncer, Postgres, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{Authority, Program},
+};
 
 use super::outages::until_metric;
 use crate::{
     in_process_gateway::GatewayBackend,
     security::tls::{prepare, status_of},
-    support::{
-        PgBouncer, Postgres, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{Authority, Program},
-    },
 };
 
 const SERVE_ARGUMENTS: [&str; 3] = ["serve", "--listen", "127.0.0.1:0"];

@@ -1,16 +1,14 @@
 //! Graceful shutdown: requests in progress finish, waiting ones are refused.
 
 use serde_json::json;
+use testkit::{
+    eventually,
+    eventually::{CONDITION_TIMEOUT, in_time},
+    gateway::{HttpResponse, record},
+};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_gateway},
-    support::{
-        eventually,
-        eventually::{CONDITION_TIMEOUT, in_time},
-        gateway::{HttpResponse, record},
-    },
-};
+use crate::in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_gateway};
 
 on_every_store! {
     shutdown_finishes_writes_and_refuses_waiting_requests

@@ -8,6 +8,7 @@ use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
+use testkit::gateway::Authority;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::JoinHandle,
@@ -15,7 +16,6 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::support::gateway::Authority;
 
 /// Few connections, and idle ones keep theirs.
 const CONNECTION_LIMIT_SETTINGS: [(&str, &str); 3] = [

@@ -6,10 +6,10 @@
 use axum::http::Request;
 use fencegate::internal::gateway::Config;
 use futures::future::join_all;
+use testkit::{Postgres, Session, gateway::lease};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
-use crate::support::{Postgres, Session, gateway::lease};
 
 /// Part of the limit in `deploy/`. The rest is for TLS and for buffers that large requests have grown, which
 /// `tests/deployment/shipped_limits.py` measures.

@@ -10,15 +10,14 @@ use std::{
 };
 
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
-
-use crate::support::{
+use testkit::{
     Process, eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{HttpClient, HttpResponse, Program, record},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
 };
 
 const BYTES_PER_MIB: usize = 1 << 20;

@@ -1,11 +1,9 @@
 //! Limits of bodies and headers, and their timeouts.
 
+use testkit::gateway::record;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_client},
-    support::gateway::record,
-};
+use crate::in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_client};
 
 on_every_database! {
     longest_value_is_stored_and_a_longer_one_is_not

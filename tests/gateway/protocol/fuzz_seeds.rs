@@ -11,7 +11,7 @@ use proptest::{
 use crate::properties::FUZZ_TARGETS;
 
 fn seeds(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+    let folder = Path::new(env!("CARGO_WORKSPACE_DIR"))
         .join("fuzz/seeds")
         .join(target);
     let mut files: Vec<_> = std::fs::read_dir(&folder)

@@ -2,12 +2,10 @@
 
 use axum::http::Request;
 use reqwest::header::HeaderValue;
+use testkit::{eventually::CONDITION_TIMEOUT, gateway::lease};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{
-    in_process_gateway::sqlite_client,
-    support::{eventually::CONDITION_TIMEOUT, gateway::lease},
-};
+use crate::in_process_gateway::sqlite_client;
 
 #[tokio::test]
 async fn unknown_paths_and_methods_are_problems() {

@@ -1,9 +1,8 @@
 //! Names of fences and records in paths.
 
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::gateway::encode,
-};
+use testkit::gateway::encode;
+
+use crate::in_process_gateway::{GatewayBackend, sqlite_client};
 
 on_every_store! {
     names_are_returned_as_they_were_sent

@@ -20,7 +20,7 @@ fn operations() -> Vec<(String, String, Value)> {
 
 #[test]
 fn committed_description_is_up_to_date() {
-    let generated = concat!(env!("CARGO_MANIFEST_DIR"), "/target/openapi.json");
+    let generated = concat!(env!("CARGO_WORKSPACE_DIR"), "/target/openapi.json");
     std::fs::write(generated, &*OPENAPI_JSON).unwrap();
     let is_same = *OPENAPI_JSON == include_str!("../../../docs/openapi.json");
     assert!(

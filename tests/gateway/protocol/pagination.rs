@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
+use testkit::gateway::{ClientsFile, HttpClient, encode};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::gateway::{ClientsFile, HttpClient, encode},
-};
+use crate::in_process_gateway::{GatewayBackend, sqlite_client};
 
 on_every_store! {
     lists_show_holders_and_records

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use serde_json::json;
+use testkit::{
+    Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, HttpRequest, HttpResponse, assert_json},
+};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::{
-        Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, HttpRequest, HttpResponse, assert_json},
-    },
-};
+use crate::in_process_gateway::{GatewayBackend, sqlite_client};
 
 on_every_store! {
     lines_are_executed_in_order_until_the_lease_is_lost

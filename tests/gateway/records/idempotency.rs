@@ -6,15 +6,13 @@ use fencegate::internal::connect;
 use futures::future::join_all;
 use serde_json::json;
 use sqlx::PgPool;
-
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway, SHORT_TIMEOUT, sqlite_client},
-    support::{
-        Proxy, Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient, HttpRequest, HttpResponse, number},
-    },
+use testkit::{
+    Proxy, Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpClient, HttpRequest, HttpResponse, number},
 };
+
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway, SHORT_TIMEOUT, sqlite_client};
 
 on_every_database! {
     write_with_a_key_happens_once

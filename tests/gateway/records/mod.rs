@@ -7,11 +7,9 @@ mod merge_patches;
 pub mod transactions;
 
 use reqwest::header::HeaderValue;
+use testkit::gateway::{HttpClient, record};
 
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client},
-    support::gateway::{HttpClient, record},
-};
+use crate::in_process_gateway::{GatewayBackend, sqlite_client};
 
 on_every_database! {
     records_have_media_types_versions_and_conditions

@@ -2,11 +2,11 @@
 
 use futures::future::join_all;
 use serde_json::{Value, json};
+use testkit::gateway::{HttpClient, HttpRequest, HttpResponse};
 
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_gateway},
     leases::tokens::assert_stale,
-    support::gateway::{HttpClient, HttpRequest, HttpResponse},
 };
 
 on_every_store! {

@@ -1,8 +1,9 @@
 //! Whatever a read returns can be written back unchanged, and a list can be sorted by it, for every built-in
 //! and contrib type.
 
+use testkit::random::Random;
+
 use super::{ServedTables, lists::ids_of_pages};
-use crate::support::random::Random;
 
 const EXTENSIONS: &str = "
     create extension citext; create extension cube; create extension hstore; create extension intarray;

@@ -4,10 +4,10 @@ use std::{ops::Range, time::Duration};
 
 use futures::future::try_join_all;
 use sqlx::postgres::PgPoolOptions;
+use testkit::{Backend, eventually, eventually::CONDITION_TIMEOUT};
 use tokio::{task::JoinHandle, time::Instant};
 
 use super::{ServedTables, on_both_paths, serve_on};
-use crate::support::{Backend, eventually, eventually::CONDITION_TIMEOUT};
 
 /// The trigger reads `cents` in an expression and `tax` in a statement. An advisory lock can hold it up.
 const PAYMENTS: &str = "

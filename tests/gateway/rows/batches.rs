@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-
-use crate::support::{
+use testkit::{
     Backend, PgBouncer, Process, Session, eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{HttpClient, HttpRequest, HttpResponse, Program},

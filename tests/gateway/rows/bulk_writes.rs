@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use fencegate::internal::gateway::Config;
 use serde_json::json;
+use testkit::gateway::HttpResponse;
 
 use super::{ServedTables, on_both_paths, serve};
-use crate::support::gateway::HttpResponse;
 
 on_both_paths! {
     rows_are_inserted_and_upserted_in_their_order

@@ -4,8 +4,7 @@
 use fencegate::internal::database::postgres::LOCAL_NAME_PATTERN;
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgPool};
-
-use crate::support::{Backend, Session};
+use testkit::{Backend, Session};
 
 const TABLE_QUERY: &str = concat!(
     include_str!("../../../src/store/postgres/rows/catalog/table.sql"),

@@ -2,9 +2,9 @@
 
 use fencegate::internal::gateway::Config;
 use futures::future::join_all;
+use testkit::{PgBouncer, eventually, eventually::CONDITION_TIMEOUT, gateway::HttpRequest};
 
 use super::{ServedTables, on_both_paths, serve};
-use crate::support::{PgBouncer, eventually, eventually::CONDITION_TIMEOUT, gateway::HttpRequest};
 
 on_both_paths! {
     write_that_waits_for_a_row_is_refused_after_a_takeover

@@ -1,11 +1,9 @@
 //! The operator is told if a table has run out of ids or partitions, or Postgres out of locks.
 
 use serde_json::Value;
+use testkit::{Postgres, Session, gateway::Program};
 
-use crate::{
-    in_process_gateway::GatewayBackend,
-    support::{Postgres, Session, gateway::Program},
-};
+use crate::in_process_gateway::GatewayBackend;
 
 const TABLES: &str = "
     create table item (id serial primary key, name text);

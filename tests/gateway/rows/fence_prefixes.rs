@@ -1,9 +1,9 @@
 //! Fences that are a prefix and a value, and fences that no row can have.
 
 use serde_json::json;
+use testkit::gateway::ClientsFile;
 
 use super::{ServedTables, on_both_paths};
-use crate::support::gateway::ClientsFile;
 
 on_both_paths! {
     prefixed_fence_reaches_the_rows_of_its_value

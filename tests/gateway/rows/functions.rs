@@ -1,7 +1,8 @@
 //! Calls of the functions that `--function` names.
 
+use testkit::{Backend, gateway::Program};
+
 use super::{INVOICES, ServedTables};
-use crate::support::{Backend, gateway::Program};
 
 const FUNCTIONS: &str = r#"
     select fencegate.protect('invoice', fence => 'billing');

@@ -2,19 +2,17 @@
 
 use fencegate::internal::gateway::Config;
 use futures::future::join_all;
+use testkit::{
+    PgBouncer,
+    gateway::{HttpRequest, HttpResponse},
+};
 
 use super::{
     INVOICES, ServedTables, on_both_paths,
     outcomes::{CANCEL_WAITING_COMMIT, require_missing_standby},
     serve,
 };
-use crate::{
-    read_counts,
-    support::{
-        PgBouncer,
-        gateway::{HttpRequest, HttpResponse},
-    },
-};
+use crate::read_counts;
 
 on_both_paths! {
     retry_gets_the_first_answer_whatever_has_changed

@@ -1,7 +1,8 @@
 //! A key is a value of its column's type, however the path and the body spell it.
 
+use testkit::gateway::encode;
+
 use super::{ServedTables, on_both_paths};
-use crate::support::gateway::encode;
 
 on_both_paths! {
     row_is_written_back_as_it_was_read

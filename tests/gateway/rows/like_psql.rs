@@ -1,7 +1,8 @@
 //! A row looks as if psql had written it: the same time zone, order of dates, money and triggers.
 
+use testkit::{Backend, gateway::Program};
+
 use super::{ServedTables, on_both_paths};
-use crate::support::{Backend, gateway::Program};
 
 on_both_paths! {
     defaults_use_the_zone_of_the_database_and_responses_use_utc

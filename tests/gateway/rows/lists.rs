@@ -1,13 +1,13 @@
 //! Lists of rows: filters, columns, pages and views.
 
 use fencegate::internal::gateway::Config;
-
-use super::{ServedTables, serve};
-use crate::support::{
+use testkit::{
     PgBouncer, eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{HttpClient, Program},
 };
+
+use super::{ServedTables, serve};
 
 const INVOICES: &str = r#"
     create table invoice (id int primary key, ledger text, paid bool, due date, note text, "limit" int, data json);

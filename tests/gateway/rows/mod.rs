@@ -40,12 +40,10 @@ use std::sync::Arc;
 
 use fencegate::internal::{gateway::Config, store::postgres::PostgresStore};
 use sqlx::postgres::PgPoolOptions;
+use testkit::{Backend, Session, gateway::HttpClient};
 use tokio::net::TcpListener;
 
-use crate::{
-    in_process_gateway::InProcessGateway,
-    support::{Backend, Session, gateway::HttpClient},
-};
+use crate::in_process_gateway::InProcessGateway;
 
 /// Runs each test on plain tables, which are written in one statement, and on tables with a trigger after
 /// the statement, which are written in a transaction.

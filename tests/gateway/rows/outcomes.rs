@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use fencegate::internal::gateway::Config;
 use futures::future::join_all;
+use testkit::{PgBouncer, Proxy, Session, gateway::HttpRequest};
 
 use super::{INVOICES, ServedTables, on_both_paths, serve};
-use crate::support::{PgBouncer, Proxy, Session, gateway::HttpRequest};
 
 on_both_paths! {
     write_that_gives_up_behind_an_index_is_not_committed_later

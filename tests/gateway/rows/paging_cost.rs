@@ -1,10 +1,9 @@
 //! With a fitting index, the pages of a list read each row only a few times.
 
+use testkit::{eventually, eventually::CONDITION_TIMEOUT};
+
 use super::{ServedTables, lists::ids_of_pages};
-use crate::{
-    read_counts,
-    support::{eventually, eventually::CONDITION_TIMEOUT},
-};
+use crate::read_counts;
 
 /// The rows of each list, and of a page.
 const ROWS: u32 = 3000;

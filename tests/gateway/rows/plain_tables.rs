@@ -1,6 +1,6 @@
 //! Which requests provably run no code of the user's.
 
-use crate::support::Backend;
+use testkit::Backend;
 
 const OBJECTS: &str = r#"
     create extension moddatetime; create extension pg_trgm; create extension citext;

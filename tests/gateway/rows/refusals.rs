@@ -1,7 +1,8 @@
 //! A request is checked before the user's SQL sees it, and a refused one has changed nothing.
 
+use testkit::gateway::Program;
+
 use super::{ServedTables, on_both_paths};
-use crate::support::gateway::Program;
 
 on_both_paths! {
     no_sql_sees_a_value_that_names_another_fence

@@ -1,9 +1,9 @@
 //! Methods, keys, conditions, idempotency keys, transactions, rights and limits.
 
 use serde_json::json;
+use testkit::gateway::ClientsFile;
 
 use super::{INVOICES, ServedTables, on_both_paths};
-use crate::support::gateway::ClientsFile;
 
 on_both_paths! {
     row_is_read_written_and_deleted_by_its_key

@@ -6,9 +6,9 @@ use std::sync::{
 };
 
 use fencegate::internal::gateway::Config;
+use testkit::Proxy;
 
 use super::{ServedTables, on_both_paths, serve};
-use crate::support::Proxy;
 
 on_both_paths! {
     single_requests_take_few_exchanges

@@ -1,7 +1,8 @@
 //! `serve --table`: which tables can be served, and tables that change meanwhile.
 
+use testkit::{Backend, eventually, eventually::CONDITION_TIMEOUT, gateway::Program};
+
 use super::{INVOICES, ServedTables, on_both_paths};
-use crate::support::{Backend, eventually, eventually::CONDITION_TIMEOUT, gateway::Program};
 
 on_both_paths! {
     altered_table_needs_no_restart

@@ -1,15 +1,15 @@
 //! Statuses are true in every language of `lc_messages`. These tests need a Postgres with translations.
 
 use fencegate::{DatabaseError, Token};
+use testkit::{
+    Backend, Postgres, Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, HttpRequest, HttpResponse, Program},
+};
 
 use super::{
     INVOICES,
     outcomes::{CANCEL_WAITING_COMMIT, require_missing_standby},
-};
-use crate::support::{
-    Backend, Postgres, Session, eventually,
-    eventually::CONDITION_TIMEOUT,
-    gateway::{HttpClient, HttpRequest, HttpResponse, Program},
 };
 
 /// The translations that come with Postgres 15.

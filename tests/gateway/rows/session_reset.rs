@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use fencegate::internal::gateway::Config;
 use serde_json::{Value, json};
+use testkit::{Backend, PgBouncer, Session, gateway::HttpClient};
 
 use super::serve;
-use crate::support::{Backend, PgBouncer, Session, gateway::HttpClient};
 
 /// `probe` describes its session. `litter` changes all of that, and its deferred trigger needs the changes.
 const FUNCTIONS: &str = "

@@ -2,12 +2,10 @@
 
 use futures::future::join_all;
 use serde_json::json;
+use testkit::{Session, eventually, eventually::CONDITION_TIMEOUT, gateway::Program};
 
 use super::{INVOICES, ServedTables};
-use crate::{
-    in_process_gateway::GatewayBackend,
-    support::{Session, eventually, eventually::CONDITION_TIMEOUT, gateway::Program},
-};
+use crate::in_process_gateway::GatewayBackend;
 
 const WRITERS: usize = 56;
 const BLOCKED: &str = "from pg_stat_activity where wait_event_type = 'Lock'";

@@ -1,8 +1,7 @@
 //! Policies, triggers and functions see the fence and the client of each request.
 
 use serde_json::json;
-
-use crate::support::{
+use testkit::{
     Backend, PgBouncer,
     gateway::{ClientsFile, Program},
 };

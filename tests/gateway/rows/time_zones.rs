@@ -1,6 +1,6 @@
 //! The gateway has the time zone and the date style that psql gets from the server.
 
-use crate::support::{PgBouncer, Postgres, Proxy, Session, gateway::Program};
+use testkit::{PgBouncer, Postgres, Proxy, Session, gateway::Program};
 
 const SCHEMA: &str = "
     create table visit (id serial primary key, due date, zone text default current_setting('timezone'));

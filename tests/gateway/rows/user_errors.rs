@@ -1,7 +1,8 @@
 //! An error of the user's SQL is no outage, and an input that Postgres would misread is an error.
 
+use testkit::{Backend, gateway::Program};
+
 use super::ServedTables;
-use crate::support::{Backend, gateway::Program};
 
 #[tokio::test]
 async fn limit_or_foreign_server_of_a_function_is_no_outage() {
@@ -101,7 +102,7 @@ async fn database_without_standard_strings_is_migrated_protected_and_served() {
         .must("alter database old set standard_conforming_strings = off")
         .await;
     let url = backend.postgres.as_ref().unwrap().url_of("old");
-    let mut sql = crate::support::Session::open(&url).await;
+    let mut sql = testkit::Session::open(&url).await;
     sql.must(include_str!("../../../sql/schema.sql")).await;
     let create = r"create table invoice (id int primary key, note text check (note <> 'a\\b'));
                    select fencegate.protect('invoice', fence => 'billing', operations => 'insert, delete')";

@@ -1,9 +1,9 @@
 //! Values make the round trip exactly, or are refused by the name of their column. No text becomes SQL.
 
 use serde_json::json;
+use testkit::gateway::encode;
 
 use super::{ServedTables, on_both_paths};
-use crate::support::gateway::encode;
 
 on_both_paths! {
     every_usual_type_makes_the_round_trip

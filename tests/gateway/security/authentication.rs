@@ -3,16 +3,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
+use testkit::{
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpRequest},
+    manual::assert_up_to_date,
+};
 
 use super::jwt::{accept_hs256, in_an_hour, sign};
-use crate::{
-    in_process_gateway::sqlite_gateway,
-    support::{
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpRequest},
-        manual::assert_up_to_date,
-    },
-};
+use crate::in_process_gateway::sqlite_gateway;
 
 const ALL_RIGHTS: [&str; 4] = ["lease", "write", "read", "admin"];
 

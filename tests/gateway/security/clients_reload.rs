@@ -3,15 +3,13 @@
 use std::{fs, time::Duration};
 
 use serde_json::json;
-
-use crate::{
-    in_process_gateway::sqlite_gateway,
-    support::{
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient, Program},
-    },
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpClient, Program},
 };
+
+use crate::in_process_gateway::sqlite_gateway;
 
 /// Two files with different keys for the same client.
 fn old_and_new() -> [ClientsFile; 2] {

@@ -10,15 +10,13 @@ use fencegate::internal::gateway::{
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 use serde_json::{Value, json};
-
-use crate::{
-    in_process_gateway::sqlite_gateway,
-    support::{
-        self, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{Authority, ClientsFile, HttpClient, HttpResponse, Program},
-    },
+use testkit::{
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{Authority, ClientsFile, HttpClient, HttpResponse, Program},
 };
+
+use crate::in_process_gateway::sqlite_gateway;
 
 /// The secret that signs JWTs.
 pub const JWT_SECRET: &str = "0123456789abcdef0123456789abcdef-a-secret";
@@ -75,7 +73,7 @@ async fn list(client: &HttpClient, jwt: &str) -> HttpResponse {
 
 #[tokio::test]
 async fn every_claim_is_checked() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let client = gateway(accept_hs256(folder.path())).await;
     let now = get_current_timestamp();
     list(&client, &sign(&claims(json!({})))).await.expect(200);
@@ -120,7 +118,7 @@ async fn every_claim_is_checked() {
 
 #[tokio::test]
 async fn audience_and_issuer_have_to_match() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let mut jwt = accept_hs256(folder.path());
     jwt.audiences = vec!["fencegate".into(), "other".into()];
     jwt.issuers = vec!["https://issuer.example".into()];
@@ -144,7 +142,7 @@ async fn audience_and_issuer_have_to_match() {
 
 #[tokio::test]
 async fn jwt_cannot_choose_its_algorithm() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let valid = claims(json!({}));
     // Installs the library's provider.
     sign(&valid);
@@ -208,7 +206,7 @@ async fn jwt_cannot_choose_its_algorithm() {
 
 #[tokio::test]
 async fn keys_can_be_rotated() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let old = "the-old-secret-of-thirty-two-bytes-and-more";
     let mut jwt = accept_hs256(folder.path());
     jwt.keys.push(folder.path().join("old"));
@@ -227,7 +225,7 @@ async fn keys_can_be_rotated() {
 
 #[tokio::test]
 async fn all_public_keys_of_a_file_verify_and_no_other_key_does() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let file = folder.path().join("keys.pem");
     let pairs = [(); 2].map(|()| KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
     let public = pairs.each_ref().map(KeyPair::public_key_pem).concat();
@@ -287,7 +285,7 @@ async fn second_certificate_is_skipped_with_a_warning_unless_it_is_the_authority
 
 #[tokio::test]
 async fn random_secret_may_end_in_a_byte_that_is_white_space() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let file = folder.path().join("secret");
     let secret: Vec<u8> = (160..192).chain(*b" ").collect();
     std::fs::write(&file, &secret).unwrap();
@@ -301,7 +299,7 @@ async fn random_secret_may_end_in_a_byte_that_is_white_space() {
 
 #[test]
 fn invalid_keys_are_named_and_never_shown() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let pem = "-----BEGIN PUBLIC KEY-----\nhunter2\n-----END PUBLIC KEY-----\n";
     for (algorithm, name, text) in [
         (JwtAlgorithm::Hs256, "short", Some("hunter2")),
@@ -363,7 +361,7 @@ fn jwk(pair: &KeyPair, usage: &str) -> Value {
 
 #[tokio::test]
 async fn key_set_is_read_and_reloaded() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let file = folder.path().join("jwks.json");
     let valid = claims(json!({}));
     // Installs the library's provider.
@@ -438,7 +436,7 @@ const RSA_JWT: &str = "\
 
 #[tokio::test]
 async fn rsa_key_of_a_key_set_verifies_until_it_is_removed() {
-    let folder = support::folder("jwt");
+    let folder = testkit::folder("jwt");
     let file = folder.path().join("jwks.json");
     let write = |keys: Value| std::fs::write(&file, json!({"keys": keys}).to_string()).unwrap();
     let key = |modulus: &str, usage: &str| json!({"kty": "RSA", "use": usage, "n": modulus, "e": "AQAB"});

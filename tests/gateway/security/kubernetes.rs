@@ -1,8 +1,7 @@
 //! A gateway with the arguments and the files that `deploy/kubernetes` gives it.
 
 use serde_json::json;
-
-use crate::support::gateway::{ClientsFile, Program};
+use testkit::gateway::{ClientsFile, Program};
 
 const MANIFEST: &str = include_str!("../../../deploy/kubernetes/gateway.yaml");
 

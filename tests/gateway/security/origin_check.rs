@@ -1,15 +1,13 @@
 //! Protection against pages of other web sites (CSRF and DNS rebinding).
 
 use serde_json::json;
+use testkit::{eventually::CONDITION_TIMEOUT, gateway::ClientsFile};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
 };
 
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway},
-    support::{eventually::CONDITION_TIMEOUT, gateway::ClientsFile},
-};
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway};
 
 #[tokio::test]
 async fn pages_of_other_origins_are_refused() {

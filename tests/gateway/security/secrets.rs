@@ -3,17 +3,14 @@
 use fencegate::internal::gateway::auth::ApiKey;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use testkit::{
+    Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, Program, assert_json, number},
+};
 
 use super::jwt::{JWT_SECRET, accept_hs256, in_an_hour, sign};
-use crate::{
-    in_process_gateway::GatewayBackend,
-    leases::tokens::fenced_requests,
-    support::{
-        Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, Program, assert_json, number},
-    },
-};
+use crate::{in_process_gateway::GatewayBackend, leases::tokens::fenced_requests};
 
 const SERVE_ARGUMENTS: [&str; 3] = ["serve", "--listen=127.0.0.1:0", "--migrate"];
 

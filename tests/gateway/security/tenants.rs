@@ -2,16 +2,14 @@
 //! no memory from the others.
 
 use serde_json::json;
+use testkit::{
+    Backend, eventually,
+    eventually::{CONDITION_TIMEOUT, in_time},
+    gateway::{ClientsFile, HttpResponse, Program},
+};
 use tokio::io::AsyncWriteExt;
 
-use crate::{
-    in_process_gateway::sqlite_gateway,
-    support::{
-        Backend, eventually,
-        eventually::{CONDITION_TIMEOUT, in_time},
-        gateway::{ClientsFile, HttpResponse, Program},
-    },
-};
+use crate::in_process_gateway::sqlite_gateway;
 
 #[tokio::test]
 async fn transaction_of_a_client_that_may_not_write_is_rejected_before_its_body() {

@@ -13,8 +13,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use serde_json::json;
-
-use crate::support::{
+use testkit::{
     eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{Authority, ClientsFile, Program},

@@ -7,12 +7,10 @@ use std::sync::{
 
 use fencegate::client::{Client, ClientError, Condition, WriteOptions};
 use serde_json::json;
+use testkit::{Proxy, folder, gateway::Program};
 
 use super::{LONG_TTL, fence, key};
-use crate::{
-    security::jwt::{accept_hs256, gateway, in_an_hour, sign},
-    support::{Proxy, folder, gateway::Program},
-};
+use crate::security::jwt::{accept_hs256, gateway, in_an_hour, sign};
 
 fn jwt(expires: u64) -> String {
     sign(&json!({"sub": "worker", "exp": expires, "fencegate": {"*": ["lease", "write", "read"]}}))

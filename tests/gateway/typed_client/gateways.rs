@@ -13,16 +13,14 @@ use fencegate::{
     client::{Client, WriteOptions},
 };
 use futures::future::join_all;
+use testkit::{
+    Process, Proxy, eventually,
+    eventually::{CONDITION_TIMEOUT, in_time},
+    gateway::{Authority, Program},
+};
 
 use super::{LONG_TTL, fence, key, once, text};
-use crate::{
-    in_process_gateway::sqlite_gateway,
-    support::{
-        Process, Proxy, eventually,
-        eventually::{CONDITION_TIMEOUT, in_time},
-        gateway::{Authority, Program},
-    },
-};
+use crate::in_process_gateway::sqlite_gateway;
 
 /// Returns two ways to one gateway, and a client that lists both.
 async fn two_gateways() -> (Client, [Proxy; 2]) {

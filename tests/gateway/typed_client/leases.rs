@@ -6,18 +6,18 @@ use fencegate::{
     AcquireOptions,
     client::{Client, ClientError, WriteOptions},
 };
+use testkit::{
+    Process, Proxy, eventually,
+    eventually::{CONDITION_TIMEOUT, in_time},
+    gateway::Program,
+    ports::Port,
+    wait_for_releases,
+};
 
 use super::{LONG_TTL, client, fence, key, once};
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_gateway},
     operations::outages::until_metric,
-    support::{
-        Process, Proxy, eventually,
-        eventually::{CONDITION_TIMEOUT, in_time},
-        gateway::Program,
-        ports::Port,
-        wait_for_releases,
-    },
 };
 
 on_every_store! {
@@ -257,7 +257,7 @@ async fn abandoned_acquisition_leaves_the_fence_free(backend: GatewayBackend) {
 #[tokio::test]
 async fn lease_guards_a_pool_and_lasts_while_the_program_blocks() {
     use sqlx::Executor;
-    let backend = crate::support::Backend::postgres().await;
+    let backend = testkit::Backend::postgres().await;
     let (program, port) = (Program::new(), Port::reserve());
     let address = format!("127.0.0.1:{}", port.number());
     let serve = program.command(&["serve", "--listen", &address, "--store", &backend.url]);

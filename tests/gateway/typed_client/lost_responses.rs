@@ -7,13 +7,14 @@ use fencegate::{
     internal::store::Condition,
 };
 use futures::TryStreamExt;
+use testkit::Proxy;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
 };
 
 use super::{LONG_TTL, client, fence, key, once, text};
-use crate::{in_process_gateway::sqlite_gateway, support::Proxy};
+use crate::in_process_gateway::sqlite_gateway;
 
 /// Returns a client that reaches its gateway through a proxy.
 async fn through_proxy() -> (Client, Proxy) {

@@ -9,12 +9,12 @@ use fencegate::{
 };
 use futures::TryStreamExt;
 use serde_json::json;
+use testkit::gateway::{Authority, Program};
 
 use super::{LONG_TTL, client, fence, key, once, text};
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client},
     security::tls::{TLS_ARGUMENTS, prepare},
-    support::gateway::{Authority, Program},
 };
 
 on_every_store! {
@@ -168,7 +168,7 @@ async fn fences_and_rejections_are_shown(backend: GatewayBackend) {
 
     client.force_release(&a, None).await.unwrap();
     assert!(client.check(&a, lease.token()).await.unwrap_err().is_stale());
-    crate::support::eventually(crate::support::eventually::CONDITION_TIMEOUT, async || {
+    testkit::eventually(testkit::eventually::CONDITION_TIMEOUT, async || {
         let rejections: Vec<_> = client.rejections(Some(&a)).try_collect().await.unwrap();
         rejections
             .first()

@@ -7,10 +7,10 @@ use std::sync::{
 
 use fencegate::Error;
 use futures::future::join_all;
+use testkit::{LockCalls, Proxy};
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::support::{LockCalls, Proxy};
 
 fn once_at(fence: usize) -> LockRequest {
     let mut request = once();

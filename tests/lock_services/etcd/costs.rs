@@ -2,9 +2,9 @@
 
 use fencegate::{Error, internal::lock::LockService};
 use futures::future::join_all;
+use testkit::LockCalls;
 
 use super::*;
-use crate::support::LockCalls;
 
 /// Returns how many calls of a method etcd has begun.
 async fn calls(server: &Etcd, method: &str) -> u64 {

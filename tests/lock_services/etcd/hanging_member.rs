@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use fencegate::Error;
+use testkit::{EtcdCluster, LockCalls, Proxy};
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::support::{EtcdCluster, LockCalls, Proxy};
 
 /// Each prefers a random member, so that some prefer the one that hangs.
 const PROCESS_COUNT: usize = 10;

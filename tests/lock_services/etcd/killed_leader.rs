@@ -1,9 +1,9 @@
 //! Requests outlast the election after the leader is killed, whichever member a client uses.
 
 use futures::future::join_all;
+use testkit::{EtcdCluster, LockCalls, Proxy};
 
 use super::*;
-use crate::support::{EtcdCluster, LockCalls, Proxy};
 
 fn request_for(fence: String) -> LockRequest {
     let mut request = waiting();

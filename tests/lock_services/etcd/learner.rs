@@ -1,9 +1,9 @@
 //! A learner, as each new member is at first, hinders no client. Its refusal has another code since etcd 3.5.
 
 use fencegate::internal::lock::LockServiceAdmin;
+use testkit::LockCalls;
 
 use super::*;
-use crate::support::LockCalls;
 
 #[tokio::test]
 async fn learner_in_the_url_is_passed_over() {

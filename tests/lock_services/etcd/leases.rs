@@ -1,9 +1,9 @@
 //! etcd leases: each serves one lock after the other, unless a key may still be put under it.
 
 use fencegate::{Error, internal::lock::LockServiceAdmin};
+use testkit::{LockCalls, Proxy};
 
 use super::*;
-use crate::support::{LockCalls, Proxy};
 
 #[tokio::test]
 async fn lease_that_etcd_made_longer_is_reused() {

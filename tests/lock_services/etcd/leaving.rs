@@ -2,9 +2,9 @@
 
 use fencegate::{Error, internal::lock::LockServiceAdmin};
 use futures::future::join_all;
+use testkit::{LockCalls, Proxy};
 
 use super::*;
-use crate::support::{LockCalls, Proxy};
 
 /// Returns the keys of all fences, and the revision of the cluster.
 async fn all_keys(client: &mut Client) -> (Vec<KeyValue>, i64) {

@@ -1,9 +1,9 @@
 //! Several members behind one address.
 
 use fencegate::internal::lock::LockService;
+use testkit::{EtcdCluster, Proxy};
 
 use super::*;
-use crate::support::{EtcdCluster, Proxy};
 
 /// A server of its own stands for the healthy members.
 #[tokio::test]

@@ -25,8 +25,7 @@ use fencegate::{
         token::LockOwner,
     },
 };
-
-use crate::support::{Etcd, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Etcd, eventually, eventually::CONDITION_TIMEOUT};
 
 const FENCE_NAME: &str = "f";
 

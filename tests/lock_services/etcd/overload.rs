@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use http::Response;
 use regex::Regex;
+use testkit::{Etcd, LockCalls, Proxy, eventually::in_time};
 use tokio::net::TcpListener;
 
 use super::{connect, keys, once, plain_client};
-use crate::support::{Etcd, LockCalls, Proxy, eventually::in_time};
 
 #[tokio::test]
 async fn refused_request_is_repeated() {

@@ -3,10 +3,10 @@
 use std::pin::pin;
 
 use fencegate::Error;
+use testkit::{LockCalls, Proxy, readiness_probe};
 use tokio::{sync::mpsc::unbounded_channel, task::JoinSet};
 
 use super::*;
-use crate::support::{LockCalls, Proxy, readiness_probe};
 
 const PROCESS_COUNT: usize = 200;
 const RELEASE_COUNT: usize = 10;

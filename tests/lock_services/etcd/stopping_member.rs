@@ -1,7 +1,8 @@
 //! A member that stops gracefully costs no request.
 
+use testkit::{Etcd, LockCalls, Proxy};
+
 use super::{connect, keys, once, plain_client};
-use crate::support::{Etcd, LockCalls, Proxy};
 
 /// The HTTP/2 frame with which a server closes a connection: no error, and no stream was processed.
 const GOAWAY: [u8; 17] = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];

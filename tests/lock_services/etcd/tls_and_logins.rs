@@ -11,12 +11,12 @@ use fencegate::{
 };
 use futures::future::join_all;
 use rcgen::KeyPair;
+use testkit::{
+    LockCalls, Process, Proxy, certificates::write_certificates, folder, installed_programs, ports::Port,
+};
 use tokio::sync::Notify;
 
 use super::*;
-use crate::support::{
-    LockCalls, Process, Proxy, certificates::write_certificates, folder, installed_programs, ports::Port,
-};
 
 #[tokio::test]
 async fn client_and_server_check_their_certificates() {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use fencegate::internal::lock::etcd::EtcdLocks;
+use testkit::{Etcd, backend::etcd_url, folder, installed_programs};
 use tokio::process::Command;
 
 use super::external_client::{ExternalClient, SharedLock, interop_cases};
-use crate::support::{Etcd, backend::etcd_url, folder, installed_programs};
 
 interop_cases! { go }
 

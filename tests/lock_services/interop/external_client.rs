@@ -10,12 +10,11 @@ use fencegate::{
         token::LockOwner,
     },
 };
+use testkit::{LockCalls, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout, Command},
 };
-
-use crate::support::{LockCalls, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 const LONG_TTL: Duration = Duration::from_secs(60);
 
@@ -159,7 +158,7 @@ pub async fn lease_excludes_external_locks(shared_lock: SharedLock) {
     theirs.tell(&format!("acquire {lock} 30")).await;
     queue_has_a_waiter(&locks).await;
     // In ZooKeeper, each of these renewals replaces the znode that their program watches.
-    let folder = crate::support::folder("interop");
+    let folder = testkit::folder("interop");
     let store = format!("sqlite:{}", folder.path().join("store.db").display());
     let other_process = fencegate::connect(&store, Some(&url)).await.unwrap();
     for service in [other_process.service().unwrap(), &locks].repeat(10) {
@@ -214,7 +213,7 @@ pub async fn number_of_an_external_lock_writes_while_it_lasts(shared_lock: Share
         _server,
         ..
     } = shared_lock;
-    let folder = crate::support::folder("interop");
+    let folder = testkit::folder("interop");
     let store = format!("sqlite:{}", folder.path().join("store.db").display());
     let (locks, store) = fencegate::internal::connect::open(&store, Some(&url))
         .await

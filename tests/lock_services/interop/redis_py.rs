@@ -9,10 +9,10 @@ use fencegate::{
         token::LockOwner,
     },
 };
+use testkit::{LockCalls, Redis, eventually::in_time, installed_programs};
 use tokio::process::Command;
 
 use super::external_client::ExternalClient;
-use crate::support::{LockCalls, Redis, eventually::in_time, installed_programs};
 
 const LOCK_KEY: &str = "fencegate/locks/a";
 const LONG_TTL: Duration = Duration::from_secs(60);

@@ -3,12 +3,10 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use fencegate::internal::lock::zookeeper::ZookeeperLocks;
+use testkit::{LockCalls, Proxy, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, installed_programs};
 use tokio::process::Command;
 
 use super::external_client::{ExternalClient, SharedLock, interop_cases, request};
-use crate::support::{
-    LockCalls, Proxy, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, installed_programs,
-};
 
 /// Path of the queue for the fence `a`.
 const QUEUE_PATH: &str = "/fencegate/locks/a";

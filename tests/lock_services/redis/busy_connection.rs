@@ -1,9 +1,9 @@
 //! A connection with a long queue is not taken for a silent one.
 
 use futures::future::join_all;
+use testkit::{Proxy, Redis};
 
 use super::*;
-use crate::support::{Proxy, Redis};
 
 /// Queues requests for three seconds, and returns whether each was sent exactly once. The proxy serves its
 /// connections in turn, so a new one would overtake the queue.

@@ -6,15 +6,15 @@ use fencegate::{
 };
 use futures::future::join_all;
 use redis::{FromRedisValue, cmd};
-
-use super::{CONDITION_TIMEOUT, LOCK_KEY, locks, request, waiting};
-use crate::support::{
+use testkit::{
     LockCalls, Redis,
     certificates::{url_parameters, write_certificates},
     eventually, folder,
     ports::Port,
     redis::RedisBuilder,
 };
+
+use super::{CONDITION_TIMEOUT, LOCK_KEY, locks, request, waiting};
 
 /// The first of two masters has the slots above this one, and so the lock of the fence `a`.
 const LAST_SLOT_OF_SECOND: u16 = 8191;

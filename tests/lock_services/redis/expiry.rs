@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use fencegate::Error;
 use redis::AsyncCommands;
+use testkit::{LockCalls, Redis, eventually};
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, is_free, locks, request};
-use crate::support::{LockCalls, Redis, eventually};
 
 #[tokio::test]
 async fn nothing_stays_when_a_lock_is_over() {

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use fencegate::{Error, internal::lock::LockServiceAdmin};
 use redis::{AsyncCommands, aio::MultiplexedConnection};
+use testkit::{LockCalls, Redis};
 
 use super::{LOCK_KEY, locks, name, request, waiting};
-use crate::support::{LockCalls, Redis};
 
 /// Acquires the lock of the fence `a` as most programs do.
 async fn set(connection: &mut MultiplexedConnection) -> bool {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use fencegate::{Error, internal::lock::redis::RedisLocks};
 use redis::AsyncCommands;
+use testkit::{LockCalls, Proxy, Redis, eventually};
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, is_free, locks, request, script_calls};
-use crate::support::{LockCalls, Proxy, Redis, eventually};
 
 /// A server, with one service behind a proxy and one that reaches it directly.
 async fn start() -> (Redis, Proxy, RedisLocks, RedisLocks) {

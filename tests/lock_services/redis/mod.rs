@@ -19,8 +19,7 @@ use fencegate::{
     },
 };
 use redis::aio::MultiplexedConnection;
-
-use crate::support::{LockCalls, eventually::CONDITION_TIMEOUT};
+use testkit::{LockCalls, eventually::CONDITION_TIMEOUT};
 
 /// A TTL that outlasts every test: a lock that is left behind stays.
 const LONG_TTL: Duration = Duration::from_secs(3600);

@@ -4,15 +4,15 @@ use std::{collections::HashMap, path::Path, process::Command};
 
 use fencegate::Error;
 use redis::{AsyncCommands, FromRedisValue, RedisResult};
-
-use super::{CONDITION_TIMEOUT, LOCK_KEY, locks, request, script_calls};
-use crate::support::{
+use testkit::{
     LockCalls, Process, Proxy, Redis,
     certificates::{url_parameters, write_certificates},
     eventually, folder, installed_programs,
     ports::Port,
     redis::connect,
 };
+
+use super::{CONDITION_TIMEOUT, LOCK_KEY, locks, request, script_calls};
 
 fn spawn_sentinel(folder: &Path, lines: &str) -> Process {
     let configuration = folder.join("sentinel.conf");

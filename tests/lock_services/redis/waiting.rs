@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use fencegate::internal::lock::{LockServiceAdmin, redis::RedisLocks};
+use testkit::{LockCalls, Proxy, Redis, eventually};
 
 use super::{CONDITION_TIMEOUT, locks, request, waiting};
-use crate::support::{LockCalls, Proxy, Redis, eventually};
 
 /// Polling alone takes 90 ms on average. On a busy machine, the median needs more measurements.
 async fn assert_at_once(measure: impl AsyncFn() -> Duration) {

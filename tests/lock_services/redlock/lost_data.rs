@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use testkit::{LockCalls, eventually};
+
 use super::{
     CONDITION_TIMEOUT, assert_held, assert_lost, assert_unavailable, durable, locks, request, waiting,
 };
-use crate::support::{LockCalls, eventually};
 
 /// A TTL that servers outlast soon, so that they are not new any more.
 const SHORT_TTL: Duration = Duration::from_secs(2);

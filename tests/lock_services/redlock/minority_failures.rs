@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use redis::AsyncCommands;
+use testkit::{LockCalls, eventually};
 
 use super::{
     CONDITION_TIMEOUT, acquire_and_release, assert_held, assert_lost, assert_unavailable, durable, has_lock,
     locks, proxied, proxies, request, waiting,
 };
-use crate::support::{LockCalls, eventually};
 
 #[tokio::test]
 async fn two_of_five_servers_may_be_down() {

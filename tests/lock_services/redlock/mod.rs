@@ -14,8 +14,7 @@ use fencegate::{
 };
 use futures::future::join_all;
 use redis::AsyncCommands;
-
-use crate::support::{LockCalls, Proxy, Redis, eventually::CONDITION_TIMEOUT};
+use testkit::{LockCalls, Proxy, Redis, eventually::CONDITION_TIMEOUT};
 
 /// A TTL that outlasts every test: a lock that is left behind stays.
 const LONG_TTL: Duration = Duration::from_secs(3600);

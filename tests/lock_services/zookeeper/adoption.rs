@@ -1,9 +1,9 @@
 //! A process that renews the lock of another process adopts its znode.
 
 use futures::future::join_all;
+use testkit::LockCalls;
 
 use super::{lost_responses::creates, *};
-use crate::support::LockCalls;
 
 const SHORT_TTL: Duration = Duration::from_secs(4);
 

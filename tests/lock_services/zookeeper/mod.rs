@@ -15,13 +15,12 @@ use fencegate::{
     internal::{connect, lease::LeaseGrant, lock::LockService},
 };
 use tempfile::TempDir;
-use tokio::task::JoinHandle;
-use zookeeper_client::{Acls, Client, CreateMode};
-
-use crate::support::{
-    self, Proxy, ZooKeeper, eventually,
+use testkit::{
+    Proxy, ZooKeeper, eventually,
     eventually::{CONDITION_TIMEOUT, in_time},
 };
+use tokio::task::JoinHandle;
+use zookeeper_client::{Acls, Client, CreateMode};
 
 /// With this TTL, a lock that is left behind fails the test.
 const LONG_TTL: Duration = Duration::from_secs(60);
@@ -43,7 +42,7 @@ impl Ensemble {
     fn with(server: ZooKeeper) -> Self {
         Self {
             server,
-            folder: support::folder("zookeeper-locks"),
+            folder: testkit::folder("zookeeper-locks"),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Sessions are shared by locks, and no lock outlives its session.
 
+use testkit::LockCalls;
+
 use super::*;
-use crate::support::LockCalls;
 
 #[tokio::test]
 async fn locks_share_a_session_and_expire_independently() {

@@ -4,9 +4,9 @@ use fencegate::internal::{
     lock::{LockRequest, zookeeper::ZookeeperLocks},
     token::LockOwner,
 };
+use testkit::{LockCalls, folder};
 
 use super::*;
-use crate::support::{LockCalls, folder};
 
 fn request() -> LockRequest {
     LockRequest::new("f".parse().unwrap(), LockOwner::from([7; 32]), LONG_TTL)
@@ -17,7 +17,7 @@ fn request() -> LockRequest {
 async fn client_and_server_check_their_certificates() {
     use fencegate::{Error, internal::lock::LockServiceAdmin};
 
-    use crate::support::certificates::write_certificates;
+    use testkit::certificates::write_certificates;
 
     let folder = folder("tls");
     write_certificates(folder.path());

@@ -16,7 +16,7 @@ use crate::{
     args::values,
     demo::{DemoGateway, LockObserver, Scenario, Screen, Servers, play},
     help::FIRST_STEPS,
-    run::signals::exit_code,
+    process::signals::exit_code,
 };
 
 const INTRODUCTION_TEXT: &str = "\

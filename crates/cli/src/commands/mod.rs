@@ -4,19 +4,17 @@ mod check;
 mod completions;
 mod config;
 mod demo;
-mod doctor;
 mod history;
 mod key;
 mod lease;
 mod man;
-mod migrate;
-mod protect;
-mod prove;
+pub mod migrate;
+pub mod protect;
 mod read;
 mod rejections;
 mod reopen;
 mod run;
-mod serve;
+pub mod serve;
 mod status;
 mod uninstall;
 mod write;
@@ -25,7 +23,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::{demo::WriterTask, logging, settings::Settings};
+use crate::{demo::WriterTask, doctor, logging, prove, settings::Settings};
 
 #[derive(Subcommand)]
 pub enum Verb {

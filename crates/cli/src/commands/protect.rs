@@ -1,9 +1,5 @@
 //! `fencegate protect` and `unprotect`: they call the SQL functions of the same names.
 
-mod all_tables;
-mod exemptions;
-mod removal;
-
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -29,7 +25,8 @@ use sqlx::{
 use crate::{
     args::{StoreArgs, values},
     output::{OutputArgs, note},
-    protection, usage_error,
+    protection::{self, all_tables, exemptions, removal},
+    usage_error,
 };
 
 const ALL_OPERATIONS: &str = "insert,update,delete";
@@ -110,13 +107,13 @@ pub struct UnprotectCommand {
 }
 
 #[derive(Args)]
-struct SharedArgs {
+pub struct SharedArgs {
     /// How long to wait for transactions that use the table or its partitions. Other writers wait meanwhile,
     /// too
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
-    lock_timeout: Duration,
+    pub lock_timeout: Duration,
     #[command(flatten)]
-    output: OutputArgs,
+    pub output: OutputArgs,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -274,7 +271,7 @@ const MISSING_GRANT_QUERY: &str = "
       from pg_namespace n where n.nspname = 'fencegate' and not has_schema_privilege(n.oid, 'usage')";
 
 impl SharedArgs {
-    fn connect(&self) -> anyhow::Result<PrimaryPool> {
+    pub fn connect(&self) -> anyhow::Result<PrimaryPool> {
         let url = self.store.required_url()?;
         if url.starts_with("sqlite:") {
             bail!("only tables in Postgres can be protected, and the database is SQLite");
@@ -283,7 +280,7 @@ impl SharedArgs {
     }
 
     /// Begins a transaction with the lock timeout. Fails if the role may not use fencegate.
-    async fn begin(&self, pool: &PrimaryPool) -> anyhow::Result<Transaction<'static, Postgres>> {
+    pub async fn begin(&self, pool: &PrimaryPool) -> anyhow::Result<Transaction<'static, Postgres>> {
         let leases = OuterLeases::from_environment();
         let mut transaction = protection::begin(pool, self.lock_timeout, &leases).await?;
         let missing_grant = sqlx::query_scalar::<_, String>(MISSING_GRANT_QUERY);

@@ -26,12 +26,14 @@ use crate::{
     exit_status::{ExitStatus, Failure, is_outcome_unknown},
     host,
     output::note,
-    run::{
-        acquisition::{Acquired, RunAcquisition},
-        fenced_command::CommandRequest,
+    process::{
         interruptions,
         processes::{adopt_orphans, reap_orphans},
         signals::{exit_code, signals},
+    },
+    run::{
+        acquisition::{Acquired, RunAcquisition},
+        fenced_command::CommandRequest,
         supervisor::{JobEnd, JobKind, Supervisor},
     },
     settings::Settings,

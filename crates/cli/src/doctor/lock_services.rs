@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn etcd_in_docker_compose_has_no_known_bug() {
-        let file = include_str!("../../../../../docker-compose.yml");
+        let file = include_str!("../../../../docker-compose.yml");
         let version = file
             .split("coreos/etcd:v")
             .nth(1)

@@ -27,8 +27,7 @@ use clap::{Arg, Args, Command};
 use fencegate::{ConnectError, internal::connect};
 
 use self::report::{Report, Severity};
-use super::serve::ServeCommand;
-use crate::{args::GatewayArgs, exit_status::ExitStatus, output::OutputArgs};
+use crate::{args::GatewayArgs, commands::serve::ServeCommand, exit_status::ExitStatus, output::OutputArgs};
 
 #[derive(Args)]
 #[command(

@@ -9,8 +9,9 @@ use fencegate::internal::database::postgres::{self, PrimaryPool};
 use serde::Serialize;
 use sqlx::{PgConnection, Row, postgres::PgRow, postgres::types::Oid};
 
-use super::{SharedArgs, exemptions, explain};
+use super::exemptions;
 use crate::{
+    commands::protect::{SharedArgs, explain},
     output::{abbreviate, note},
     protection::{self, TableOutcome},
 };
@@ -90,7 +91,7 @@ struct FailedTable {
     error: String,
 }
 
-pub(super) async fn protect(args: &SharedArgs, schema: &str, exceptions: &[String]) -> anyhow::Result<()> {
+pub async fn protect(args: &SharedArgs, schema: &str, exceptions: &[String]) -> anyhow::Result<()> {
     let pool = args.connect()?;
     let query = sqlx::query_as::<_, (Oid, String, String)>(SCHEMA_QUERY).bind(schema);
     let found = query.fetch_optional(&mut *args.begin(&pool).await?).await;

@@ -4,7 +4,7 @@
 use fencegate::internal::database::postgres::SQL_NAME_PATTERN;
 use sqlx::{FromRow, PgConnection, postgres::types::Oid};
 
-use super::explain;
+use crate::commands::protect::explain;
 
 /// Returns the schema and the name that `$1` stands for, with `$2` as the default schema. It is first read as
 /// in SQL, and otherwise literally. If there is no such table, it returns both spellings.
@@ -29,7 +29,7 @@ const END_OPTIONAL_MODE: &str = "
                 where parent = $1::oid and child.mode <> 'optional')";
 
 #[derive(FromRow)]
-pub(super) struct TableName {
+pub struct TableName {
     pub schema: String,
     table: String,
     /// Quoted for SQL.
@@ -39,7 +39,7 @@ pub(super) struct TableName {
 }
 
 /// Returns the tables that a name can stand for. The list is empty if it names no schema of this database.
-pub(super) async fn resolve(
+pub async fn resolve(
     connection: &mut PgConnection,
     name: &str,
     default_schema: Option<&str>,
@@ -52,7 +52,7 @@ pub(super) async fn resolve(
 }
 
 /// Stores the exemption, and ends the table's optional mode. Another protection stays.
-pub(super) async fn exempt(connection: &mut PgConnection, name: &TableName) -> anyhow::Result<()> {
+pub async fn exempt(connection: &mut PgConnection, name: &TableName) -> anyhow::Result<()> {
     let remember = sqlx::query("select fencegate.remember_exemption($1::name, $2::name)");
     remember
         .bind(&name.schema)
@@ -72,7 +72,7 @@ pub(super) async fn exempt(connection: &mut PgConnection, name: &TableName) -> a
 
 /// For `unprotect`: if the name is that of a future table in a schema of `--all-tables`, stores its
 /// exemption, and returns its qualified name.
-pub(super) async fn exempt_future_table(
+pub async fn exempt_future_table(
     connection: &mut PgConnection,
     name: &str,
 ) -> anyhow::Result<Option<String>> {

@@ -1,5 +1,9 @@
 //! What `protect` and `run` share when they change the protection of tables.
 
+pub mod all_tables;
+pub mod exemptions;
+pub mod removal;
+
 use std::time::Duration;
 
 use fencegate::{

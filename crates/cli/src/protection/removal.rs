@@ -8,10 +8,10 @@ use fencegate::internal::database::{
 };
 use sqlx::{PgConnection, Postgres, Transaction, postgres::types::Oid};
 
-use super::{SharedArgs, explain};
+use crate::commands::protect::{SharedArgs, explain};
 
 /// Begins with `transaction`, and commits. `name` is for messages.
-pub(super) async fn unprotect(
+pub async fn unprotect(
     args: &SharedArgs,
     pool: &PrimaryPool,
     mut transaction: Transaction<'_, Postgres>,

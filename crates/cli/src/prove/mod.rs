@@ -38,7 +38,7 @@ use self::{
 use crate::{
     args::{StoreArgs, values},
     output::{OutputArgs, note},
-    run::signals::{exit_code, signals},
+    process::signals::{exit_code, signals},
 };
 
 const DEFAULT_PAUSE: &str = "75s";

@@ -9,8 +9,8 @@ use std::time::Duration;
 use rustix::process::Pid;
 use tokio::time::Instant;
 
-use super::{job_database::JobDatabase, processes::describe_processes};
-use crate::output::note;
+use super::job_database::JobDatabase;
+use crate::{output::note, process::processes::describe_processes};
 
 /// How often to ask the database for sessions.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(1);

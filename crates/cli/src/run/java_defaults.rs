@@ -25,7 +25,7 @@ use rustix::{
 use tempfile::TempDir;
 use zip::{ZipWriter, write::SimpleFileOptions};
 
-use super::processes::{Process, adopts_orphans, children};
+use crate::process::processes::{Process, adopts_orphans, children};
 
 const FOLDER_PREFIX: &str = "fencegate-run-";
 const TOKEN_JAR: &str = "token.jar";

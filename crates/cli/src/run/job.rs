@@ -29,19 +29,19 @@ use tokio::{
     time::Instant,
 };
 
-use super::{
-    background_steps::BackgroundSteps,
-    interruptions::{self, INTERRUPTIONS},
-    process_tree::ProcessTree,
-    processes::{children, reap_orphans},
-    shutdown::Shutdown,
-    signals::{shell_status, signal_stream},
-    terminal::Terminal,
-    watchdog::Watchdog,
-};
+use super::background_steps::BackgroundSteps;
 use crate::{
     environment,
     exit_status::{self, Failure},
+    process::{
+        interruptions::{self, INTERRUPTIONS},
+        process_tree::ProcessTree,
+        processes::{children, reap_orphans},
+        shutdown::Shutdown,
+        signals::{shell_status, signal_stream},
+        terminal::Terminal,
+        watchdog::Watchdog,
+    },
 };
 
 /// How often to check whether all processes have ended.

@@ -23,9 +23,11 @@ use super::{
     background_steps::BackgroundSteps,
     fenced_command::{FencedCommand, PROTECT_ADVICE},
     job::Job,
-    signals::shell_status,
 };
-use crate::{args::values::format_duration, backend::Backend, exit_status::ExitStatus, output::note};
+use crate::{
+    args::values::format_duration, backend::Backend, exit_status::ExitStatus, output::note,
+    process::signals::shell_status,
+};
 
 /// How often the holder polls its fence for changes.
 const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use std::{env, process::Command};
 
-use crate::support::Postgres;
+use testkit::Postgres;
 
 /// Set in the process that has the variable.
 const IS_CHILD: &str = "FENCEGATE_TEST_IS_CHILD";

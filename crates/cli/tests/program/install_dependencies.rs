@@ -2,7 +2,7 @@
 
 use crate::terminal::Terminal;
 
-const SCRIPT: &str = include_str!("../../tools/install-dependencies");
+const SCRIPT: &str = include_str!("../../../../tools/install-dependencies");
 const INSTALL: &str = "PATH=$PWD/bin /bin/sh install-dependencies";
 
 /// Returns a machine that has Rust and these programs. Each program does nothing but record its call.

@@ -13,6 +13,3 @@ mod run;
 mod shell;
 mod terminal;
 mod usage;
-
-#[path = "../support/mod.rs"]
-mod support;

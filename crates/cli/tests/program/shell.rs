@@ -5,10 +5,9 @@ use std::{
     process::{Child, ChildStdin, Stdio},
 };
 
-use crate::{
-    support::{eventually, eventually::CONDITION_TIMEOUT},
-    terminal::Terminal,
-};
+use testkit::{eventually, eventually::CONDITION_TIMEOUT};
+
+use crate::terminal::Terminal;
 
 pub const CTRL_C: &str = "\x03";
 pub const CTRL_Z: &str = "\x1a";

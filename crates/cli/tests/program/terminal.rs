@@ -10,8 +10,7 @@ use std::{
 
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
-
-use crate::support::{
+use testkit::{
     Process, eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{Program, ProgramOutput},

@@ -20,7 +20,7 @@ impl ClientsFile {
     pub fn new<const N: usize>(clients: [(&str, Value); N]) -> Self {
         let clients = clients.map(|(name, rights)| (name.to_owned(), ApiKey::generate().unwrap(), rights));
         let file = Self {
-            folder: crate::support::folder("clients"),
+            folder: crate::folder("clients"),
             clients: clients.into(),
         };
         let entries = file.clients.iter().map(|(name, key, rights)| {

@@ -5,13 +5,13 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::HttpClient;
-use crate::support::{
+use crate::{
     Process, folder, installed_programs,
     ports::{Port, with_free_ports},
     readiness_probe,
 };
 
-pub const HAPROXY: &str = include_str!("../../../deploy/haproxy/haproxy.cfg");
+pub const HAPROXY: &str = include_str!("../../../../deploy/haproxy/haproxy.cfg");
 
 /// Starts a proxy in front of these gateways. Its arguments end with the name of its file.
 pub async fn start(

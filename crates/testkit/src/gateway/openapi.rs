@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::HttpResponse;
 
 static API_DESCRIPTION: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(include_str!("../../../docs/openapi.json")).unwrap());
+    LazyLock::new(|| serde_json::from_str(include_str!("../../../../docs/openapi.json")).unwrap());
 
 /// Returns the description of a path: of the template with the fewest parameters that matches.
 fn find_path(path: &str) -> Option<&'static Value> {

@@ -3,12 +3,17 @@
 use std::{
     path::{Path, PathBuf},
     process::Command,
+    sync::LazyLock,
 };
 
 use tempfile::TempDir;
 
 use super::{super::eventually::CONDITION_TIMEOUT, HttpClient};
-use crate::support::{Process, eventually, folder, postgres};
+use crate::{Process, eventually, folder, postgres};
+
+/// The path of the program. Cargo sets the variable when it runs a test or a benchmark of fencegate-cli.
+static PROGRAM: LazyLock<String> =
+    LazyLock::new(|| std::env::var("CARGO_BIN_EXE_fencegate").expect("cargo runs the tests of the program"));
 
 /// The program, in an empty folder, with a home in it, and without settings in the environment.
 pub struct Program {
@@ -42,7 +47,7 @@ impl Program {
     }
 
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = self.prepare(env!("CARGO_BIN_EXE_fencegate"));
+        let mut command = self.prepare(&PROGRAM);
         command.args(arguments);
         command
     }
@@ -56,7 +61,7 @@ impl Program {
 
     fn prepare(&self, program: &str) -> Command {
         let psql = postgres::command("psql");
-        let folders = [env!("CARGO_BIN_EXE_fencegate").as_ref(), psql.get_program()];
+        let folders = [PROGRAM.as_ref(), psql.get_program()];
         let folders = folders.map(|program| Path::new(program).parent().unwrap().to_owned());
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = folders.into_iter().chain(std::env::split_paths(&path));

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 
 use tempfile::TempDir;
 
-use crate::support::{installed_programs, reaper};
+use crate::{installed_programs, reaper};
 
 const POSTGRES_PACKAGES: &str = "postgresql";
 

@@ -195,7 +195,10 @@ impl Postgres {
 
     /// Restarts so that the server takes the limit of [`Process::limit_file_size`] for a full disk.
     pub async fn report_file_limit_as_full_disk(&mut self) {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/postgres/full_disk.c");
+        let source = concat!(
+            env!("CARGO_WORKSPACE_DIR"),
+            "/crates/testkit/src/postgres/full_disk.c"
+        );
         let mut compiler = Command::new("cc");
         compiler.args(["-shared", "-fPIC", source, "-ldl", "-o"]);
         run(compiler.arg(self.folder.path().join(PRELOADED_LIBRARY)));

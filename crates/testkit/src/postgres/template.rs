@@ -25,7 +25,7 @@ const LOCALE_OPTIONS: &[&str] = &["--locale=C.UTF-8"];
 #[cfg(target_os = "macos")]
 const LOCALE_OPTIONS: &[&str] = &["--locale=C", "--lc-ctype=en_US.UTF-8"];
 
-const SCHEMA: &str = include_str!("../../../sql/schema.sql");
+const SCHEMA: &str = include_str!("../../../../sql/schema.sql");
 
 /// What the database `postgres` contains.
 #[derive(Clone, Copy, Default)]
@@ -55,7 +55,7 @@ fn cached(content: &str, make: fn() -> PathBuf) -> PathBuf {
     let version = run(command("postgres").arg("--version"));
     let version = version.split_whitespace().nth(2).unwrap();
     let user = other_user().map_or(rustix::process::geteuid().as_raw(), |(uid, _)| uid);
-    let cache = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let cache = crate::cache_folder();
     let name = format!("postgres-{version}-user-{user}-{content}");
     let ready = cache.join(&name);
     if ready.exists() {

@@ -13,11 +13,9 @@ use fencegate::{
 };
 use futures::{StreamExt, stream};
 use sqlx::PgPool;
+use testkit::{Backend, Postgres, Proxy, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 use super::{DAY, begin, endings, run};
-use crate::support::{
-    Backend, Postgres, Proxy, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT,
-};
 
 /// Begins a run that nothing renews or releases, as that of a process which is killed later.
 async fn begin_unattended(locks: &Locks, time: &str) -> LeaseGrant {

@@ -12,9 +12,8 @@ use fencegate::{
     internal::{lease::LeaseKind, lock::RequestTimeout},
 };
 use futures::future::join_all;
+use testkit::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases};
 use tokio::time::timeout;
-
-use crate::support::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases};
 
 const DAY: &str = "2026-12-26";
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use fencegate::{AcquireOptions, Error, Lease, Locks, Outcome, Run, RunOptions, ScheduledTime, SkipReason};
+use testkit::{Backend, backend::name, eventually::CONDITION_TIMEOUT};
 
 use super::{DAY, backends, begin, run};
-use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT};
 
 const NEXT_DAY: &str = "2026-12-27";
 

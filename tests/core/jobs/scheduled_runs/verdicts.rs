@@ -13,9 +13,9 @@ use fencegate::{
     },
 };
 use sqlx::Executor;
+use testkit::{Backend, Proxy, Session, backend::name};
 
 use super::{DAY, backends, begin, endings, run};
-use crate::support::{Backend, Proxy, Session, backend::name};
 
 const CREATE_TABLE: &str = "create table bill (cents int)";
 const BILL: &str = "insert into bill values (5)";

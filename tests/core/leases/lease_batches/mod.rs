@@ -5,10 +5,10 @@ mod renewals;
 use std::{sync::Arc, time::Duration};
 
 use fencegate::Token;
+use testkit::{Backend, Session, session::ISOLATION_LEVELS};
 use tokio::sync::Barrier;
 
 use super::lock_to_token::{BeforeAnswer, LockCall, TestLocks};
-use crate::support::{Backend, Session, session::ISOLATION_LEVELS};
 
 const LEASE_TTL: Duration = Duration::from_secs(60);
 

@@ -1,8 +1,7 @@
 //! Leases that are renewed together: `renew_many`, and its races with takeovers and releases.
 
 use fencegate::Token;
-
-use crate::support::{Backend, Session};
+use testkit::{Backend, Session};
 
 const HELD: &str = "select string_agg(name, ' ' order by name) from fencegate.fences where held";
 

@@ -1,7 +1,8 @@
 //! Calls stay cheap while dead rows and old fences pile up. The tests count rows, which load does not change.
 
+use testkit::Session;
+
 use super::backend;
-use crate::support::Session;
 
 /// Returns how many rows and index entries of `current_token` these statements read.
 async fn reads(session: &mut Session, statements: &str) -> i64 {

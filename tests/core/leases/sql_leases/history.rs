@@ -1,7 +1,8 @@
 //! The views `history` and `troubled_fences`, and the bounds of the table behind them.
 
+use testkit::Session;
+
 use super::backend;
-use crate::support::Session;
 
 /// Makes the leases that are held old enough for the history.
 const AGE: &str = "update fencegate.current_token set granted_at = granted_at - interval '2 s'";

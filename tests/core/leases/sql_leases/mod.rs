@@ -6,8 +6,7 @@ mod outside_leases;
 mod plans;
 
 use fencegate::Token;
-
-use crate::support::{Backend, Postgres, Session};
+use testkit::{Backend, Postgres, Session};
 
 async fn backend() -> (Backend, Session) {
     let backend = Backend::postgres().await;

@@ -1,9 +1,10 @@
 //! A fence is one lock: leases of Postgres and of other services wait for each other.
 
 use fencegate::Token;
+use testkit::Session;
 
 use super::backend;
-use crate::{rule::handover::spare_writers_for, support::Session};
+use crate::rule::handover::spare_writers_for;
 
 /// The two ways in which fencegate's own holders take a fence. Each returns whether it has.
 const TAKES: [&str; 2] = [

@@ -4,7 +4,7 @@ mod notifications;
 mod slots;
 mod suspension;
 
-use crate::support::{Backend, Session};
+use testkit::{Backend, Session};
 
 /// Keeps waiters in their queues, however slow the machine is.
 const KEEP_PLACES: &str = "update fencegate.waiter set expires_at = clock_timestamp() + interval '1 h'";

@@ -2,12 +2,10 @@
 
 use sha2::{Digest, Sha256};
 use sqlx::postgres::PgListener;
+use testkit::{Backend, Postgres, Session};
 
 use super::{KEEP_PLACES, ask, nonce, release, slots};
-use crate::{
-    database::durability::require_standby,
-    support::{Backend, Postgres, Session},
-};
+use crate::database::durability::require_standby;
 
 async fn listen(backend: &Backend) -> PgListener {
     let mut listener = PgListener::connect(&backend.url).await.unwrap();

@@ -1,7 +1,8 @@
 //! At most N holders: `acquire_slot`.
 
+use testkit::{Backend, Session};
+
 use super::{KEEP_PLACES, nonce, release};
-use crate::support::{Backend, Session};
 
 /// Asks for one of so many slots of `export`, as the client with this number. Returns the slot and its token.
 pub(super) async fn ask(session: &mut Session, slots: u32, client: u32) -> Option<(String, String)> {

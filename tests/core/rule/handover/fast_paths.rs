@@ -1,7 +1,8 @@
 //! The fast paths of `acquire`, `release` and writes of records keep the order of the general one.
 
+use testkit::session::ISOLATION_LEVELS;
+
 use super::{backend, writer};
-use crate::support::session::ISOLATION_LEVELS;
 
 /// After this, the next `acquire` takes the fast path.
 const ACQUIRE_AND_RELEASE: &str = "select fencegate.release('f', fencegate.acquire('f'))";

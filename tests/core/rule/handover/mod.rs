@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 
 use fencegate::Token;
 use sqlx::{Executor, postgres::PgDatabaseError};
-
-use crate::support::{
+use testkit::{
     Backend, Postgres, Proxy, Session, eventually,
     eventually::{CONDITION_TIMEOUT, in_time},
     session::{ISOLATION_LEVELS, sqlstate},

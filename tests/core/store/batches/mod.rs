@@ -23,17 +23,15 @@ use fencegate::{
 };
 use futures::future::join_all;
 use proptest::prelude::*;
+use testkit::{
+    Backend, Session,
+    backend::{name, put},
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::{
-    rule::handover::spare_writers_for,
-    support::{
-        Backend, Session,
-        backend::{name, put},
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-    },
-};
+use crate::rule::handover::spare_writers_for;
 
 async fn write_all(backend: &Backend, writes: &[Write]) -> Vec<Result<WriteResult, StoreError>> {
     join_all(writes.iter().map(|write| backend.store.write(write.clone()))).await

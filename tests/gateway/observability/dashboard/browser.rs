@@ -4,8 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::support::{
+use testkit::{
     Process, eventually,
     eventually::CONDITION_TIMEOUT,
     folder,

@@ -1,16 +1,14 @@
 //! The page's connections to the gateway: through a proxy, from many tabs, and while a server is silent.
 
 use serde_json::json;
+use testkit::{
+    Proxy, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, load_balancer},
+};
 
 use super::browser::{Browser, ENTER};
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_gateway},
-    support::{
-        Proxy, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, load_balancer},
-    },
-};
+use crate::in_process_gateway::{GatewayBackend, sqlite_gateway};
 
 /// Serves the gateway at `/locks`. At the root it serves only the test's readiness probe.
 const BELOW_A_PATH: &str = r"

@@ -1,18 +1,16 @@
 //! The button that releases a fence by force, used with the keyboard.
 
 use serde_json::json;
+use testkit::{
+    Proxy, Session,
+    etcd::EtcdLockClient,
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, HttpClient},
+};
 
 use super::browser::{Browser, ENTER, ESCAPE};
-use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway},
-    support::{
-        Proxy, Session,
-        etcd::EtcdLockClient,
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient},
-    },
-};
+use crate::in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway};
 
 async fn open_confirmation(browser: &Browser) {
     browser.focus("#force").await;

@@ -2,12 +2,10 @@
 
 use regex::Regex;
 use serde_json::json;
+use testkit::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile};
 
 use super::browser::Browser;
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway},
-    support::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile},
-};
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway};
 
 #[tokio::test]
 async fn first_page_has_the_refusal_of_a_table_for_the_keys_that_may_see_it() {

@@ -8,18 +8,16 @@ mod navigation;
 
 use regex::Regex;
 use serde_json::{Value, json};
+use testkit::{
+    Backend, Etcd, Session,
+    backend::etcd_url,
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{ClientsFile, assert_json},
+};
 
 use self::browser::Browser;
-use crate::{
-    in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway},
-    support::{
-        Backend, Etcd, Session,
-        backend::etcd_url,
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, assert_json},
-    },
-};
+use crate::in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway};
 
 /// Returns the contrast of each kind of badge in both themes, as WCAG defines it.
 const BADGE_CONTRASTS: &str = "

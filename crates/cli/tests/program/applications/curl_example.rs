@@ -1,11 +1,9 @@
 //! `examples/curl`: tokens from a lock service guard an ordinary table.
 
 use regex::Regex;
+use testkit::{Backend, Etcd, ZooKeeper};
 
-use crate::{
-    support::{Backend, Etcd, ZooKeeper},
-    terminal::Terminal,
-};
+use crate::terminal::Terminal;
 
 #[tokio::test]
 async fn late_write_is_refused_with_etcd() {
@@ -23,11 +21,11 @@ async fn late_write_is_refused(locks: &str) {
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;
     session
-        .must(include_str!("../../../examples/curl/invoice.sql"))
+        .must(include_str!("../../../../../examples/curl/invoice.sql"))
         .await;
     let flags = ["--locks", locks, "--table", "example_curl_invoice:fence=billing"];
     let terminal = Terminal::with_gateway_on(&backend.url, &flags).await;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/curl/takeover.sh");
+    let script = concat!(env!("CARGO_WORKSPACE_DIR"), "/examples/curl/takeover.sh");
     let output = terminal.run(&format!("{script} $FENCEGATE_GATEWAY"));
     let expected = [
         "first writes with token N: 200",

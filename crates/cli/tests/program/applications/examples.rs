@@ -4,42 +4,40 @@ use std::sync::Mutex;
 
 use fencegate::connect;
 use sqlx::PgPool;
-
-use crate::{
-    support::{
-        Backend, Etcd, Postgres, Redis, Session, ZooKeeper,
-        backend::{etcd_url, name},
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        folder,
-        gateway::HttpClient,
-    },
-    terminal::Terminal,
+use testkit::{
+    Backend, Etcd, Postgres, Redis, Session, ZooKeeper,
+    backend::{etcd_url, name},
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    folder,
+    gateway::HttpClient,
 };
 
-#[path = "../../../examples/axum_handler.rs"]
+use crate::terminal::Terminal;
+
+#[path = "../../../../../examples/axum_handler.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod axum_handler;
-#[path = "../../../examples/etcd.rs"]
+#[path = "../../../../../examples/etcd.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod etcd_example;
-#[path = "../../../examples/guarded_job.rs"]
+#[path = "../../../../../examples/guarded_job.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod guarded_job;
-#[path = "../../../examples/leader.rs"]
+#[path = "../../../../../examples/leader.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod leader;
-#[path = "../../../examples/redis.rs"]
+#[path = "../../../../../examples/redis.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod redis_example;
-#[path = "../../../examples/stale_writer.rs"]
+#[path = "../../../../../examples/stale_writer.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod stale_writer;
-#[path = "../../../examples/zookeeper.rs"]
+#[path = "../../../../../examples/zookeeper.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod zookeeper_example;
 
-const EXAMPLES_FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
+const EXAMPLES_FOLDER: &str = concat!(env!("CARGO_WORKSPACE_DIR"), "/examples");
 
 #[tokio::test]
 async fn stale_writer_is_refused() {
@@ -190,7 +188,7 @@ async fn cron_job_runs_on_one_machine() {
     session
         .must("select fencegate.protect('example_bill', fence => 'nightly-billing')")
         .await;
-    let crontab = include_str!("../../../examples/cron/crontab");
+    let crontab = include_str!("../../../../../examples/cron/crontab");
     let job = crontab
         .lines()
         .find_map(|line| line.strip_prefix("0 3-6 * * * billing "))

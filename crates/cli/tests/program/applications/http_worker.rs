@@ -1,16 +1,15 @@
 //! `examples/http_worker`: two copies of a worker in Ruby, of which one is paused past its lease in etcd.
 
-use crate::{
-    support::{Backend, Etcd},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{Backend, Etcd};
+
+use crate::terminal::{Terminal, exit_status};
 
 #[tokio::test]
 async fn each_invoice_is_paid_once_with_etcd() {
     let (backend, etcd) = (Backend::postgres().await, Etcd::start().await);
     let mut session = backend.session().await;
     session
-        .must(include_str!("../../../examples/http_worker/schema.sql"))
+        .must(include_str!("../../../../../examples/http_worker/schema.sql"))
         .await;
     let locks = format!("etcd://{}", etcd.endpoint());
     let flags = [
@@ -24,7 +23,7 @@ async fn each_invoice_is_paid_once_with_etcd() {
     let terminal = Terminal::with_gateway_on(&backend.url, &flags).await;
     let worker = concat!(
         "ruby ",
-        env!("CARGO_MANIFEST_DIR"),
+        env!("CARGO_WORKSPACE_DIR"),
         "/examples/http_worker/worker.rb $FENCEGATE_GATEWAY"
     );
 

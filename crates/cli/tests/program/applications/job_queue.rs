@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use crate::{support::Backend, terminal::Terminal};
+use testkit::Backend;
+
+use crate::terminal::Terminal;
 
 const WORKER: &str = concat!(
     "/usr/bin/python3 ",
-    env!("CARGO_MANIFEST_DIR"),
+    env!("CARGO_WORKSPACE_DIR"),
     "/examples/job_queue/worker.py '300 ms'"
 );
 
@@ -16,7 +18,7 @@ async fn worker_that_stalled_cannot_finish_its_job() {
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;
     session
-        .must(include_str!("../../../examples/job_queue/queue.sql"))
+        .must(include_str!("../../../../../examples/job_queue/queue.sql"))
         .await;
     // The token of each result, and the newest one that was granted for its job.
     let record_results = "create table result (job bigint, token text, newest text);

@@ -6,16 +6,14 @@ use std::path::Path;
 use futures::future::join_all;
 use regex::Regex;
 use rustix::process::{Signal, kill_process};
-
-use crate::{
-    support::{
-        Postgres, Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        installed_programs,
-        process::{descendants, is_alive, pid},
-    },
-    terminal::{Terminal, exit_status},
+use testkit::{
+    Postgres, Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    installed_programs,
+    process::{descendants, is_alive, pid},
 };
+
+use crate::terminal::{Terminal, exit_status};
 
 const POSTGRES: &str = "postgres://postgres@ADDRESS";
 const SQLALCHEMY: &str = "postgresql+psycopg2://postgres@ADDRESS";
@@ -79,9 +77,12 @@ const EXAMPLE_TABLE: &str = "example_sql_invoice";
 
 /// Copies and compiles all programs.
 async fn prepare(terminal: &Terminal) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let [unchanged, examples] =
-        ["tests/program/applications/languages", "examples/any_language"].map(|path| root.join(path));
+    let root = Path::new(env!("CARGO_WORKSPACE_DIR"));
+    let [unchanged, examples] = [
+        "crates/cli/tests/program/applications/languages",
+        "examples/any_language",
+    ]
+    .map(|path| root.join(path));
     installed_programs::require(
         "/usr/share/java/postgresql.jar".as_ref(),
         "libpostgresql-jdbc-java",
@@ -97,7 +98,7 @@ async fn prepare(terminal: &Terminal) {
 
 #[test]
 fn every_unchanged_program_is_on_the_page() {
-    let page = include_str!("../../../docs/unchanged-job.md");
+    let page = include_str!("../../../../../docs/unchanged-job.md");
     for (program, ..) in UNCHANGED_PROGRAMS {
         assert!(page.contains(program), "{program}");
     }
@@ -217,8 +218,8 @@ fn open_jdbc_job(server: &Postgres) -> (Terminal, impl Fn(&str) -> String) {
     let jar = "/usr/share/java/postgresql.jar";
     installed_programs::require(jar.as_ref(), "libpostgresql-jdbc-java");
     let source = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/program/applications/languages/Charge.java"
+        env!("CARGO_WORKSPACE_DIR"),
+        "/crates/cli/tests/program/applications/languages/Charge.java"
     );
     terminal.set_database(&server.url());
     terminal.run(&format!(

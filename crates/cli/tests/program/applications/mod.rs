@@ -1,7 +1,6 @@
 //! The examples and recipes, and programs in other languages.
 
 mod curl_example;
-#[cfg(feature = "redis")]
 mod examples;
 mod http_worker;
 mod job_queue;

@@ -2,10 +2,9 @@
 
 use std::{fs, path::Path};
 
-use crate::{
-    support::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT};
+
+use crate::terminal::{Terminal, exit_status};
 
 fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -31,7 +30,8 @@ async fn stopped_migration_is_finished_by_the_next(tool: &str, migrate: &str) {
         "DATABASE_URL",
         &backend.url.replace("postgres://", "postgresql://"),
     );
-    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/applications/paused_migrations");
+    let files = Path::new(env!("CARGO_WORKSPACE_DIR"))
+        .join("crates/cli/tests/program/applications/paused_migrations");
     copy_folder(&files.join(tool), &terminal.file("."));
 
     let mut stopped = terminal.start(&format!(

@@ -2,7 +2,7 @@
 
 use crate::terminal::Terminal;
 
-const TOOL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/run/http-client");
+const TOOL: &str = concat!(env!("CARGO_WORKSPACE_DIR"), "/tests/run/http-client");
 
 async fn terminal() -> Terminal {
     let mut terminal = Terminal::with_gateway(&[]).await;
@@ -29,8 +29,8 @@ async fn own_client_passes() {
 async fn report_on(client: &str, ttl: u32) -> String {
     let terminal = terminal().await;
     let folder = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/program/applications/test_http_client"
+        env!("CARGO_WORKSPACE_DIR"),
+        "/crates/cli/tests/program/applications/test_http_client"
     );
     let tool = format!("TTL={ttl} {TOOL} $FENCEGATE_GATEWAY python3 {folder}/{client}");
     terminal.fail(1, &format!("{tool} >out; status=$?; cat out >&2; exit $status"))

@@ -7,17 +7,15 @@ use std::os::unix::{
 
 use regex::Regex;
 use rustix::process::{Signal, geteuid, kill_process_group};
-
-use crate::{
-    support::{
-        Etcd, Postgres, Process, Redis, Session, ZooKeeper,
-        backend::etcd_url,
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-        process::{descendants, is_alive, pid},
-    },
-    terminal::Terminal,
+use testkit::{
+    Etcd, Postgres, Process, Redis, Session, ZooKeeper,
+    backend::etcd_url,
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    process::{descendants, is_alive, pid},
 };
+
+use crate::terminal::Terminal;
 
 /// Steps of the run with tokens, and of the one without.
 const DEMO_STEPS: [&str; 16] = [
@@ -71,7 +69,7 @@ fn assert_has_all_steps(text: &str) {
 fn stale_writer_is_refused_with_nothing_installed() {
     play("");
     let terminal = play("--scenario force-release");
-    let picture = terminal.run(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/draw-demo <output"));
+    let picture = terminal.run(concat!(env!("CARGO_WORKSPACE_DIR"), "/tools/draw-demo <output"));
     assert!(
         picture.contains("REFUSED") && picture.contains("B's update is LOST"),
         "{picture}"
@@ -106,7 +104,7 @@ async fn stale_writer_is_refused_with_every_server() {
 /// as root, `is_ordinary_user` starts it as nobody.
 fn start_with_private_servers(terminal: &Terminal, arguments: &str, is_ordinary_user: bool) -> Process {
     // Copies, since another user may not reach the repository.
-    let root = env!("CARGO_MANIFEST_DIR");
+    let root = env!("CARGO_WORKSPACE_DIR");
     terminal.run(&format!(
         "mkdir -p tools tests/testbed && cp {root}/tools/demo tools && \
          cp {root}/tests/testbed/*.py tests/testbed && cp $(command -v fencegate) . && mkdir -m 1777 tmp"

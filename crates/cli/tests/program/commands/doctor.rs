@@ -1,14 +1,12 @@
 //! `fencegate doctor`, with healthy servers and others.
 
 use serde_json::{Value, json};
-
-use crate::{
-    support::{
-        Etcd, Postgres, Proxy, Redis, Session, ZooKeeper, backend::etcd_url, eventually,
-        eventually::CONDITION_TIMEOUT, gateway::ClientsFile, pgpool::Pgpool, ports::Port,
-    },
-    terminal::{Terminal, json},
+use testkit::{
+    Etcd, Postgres, Proxy, Redis, Session, ZooKeeper, backend::etcd_url, eventually,
+    eventually::CONDITION_TIMEOUT, gateway::ClientsFile, pgpool::Pgpool, ports::Port,
 };
+
+use crate::terminal::{Terminal, json};
 
 /// Exit status: no problems.
 const HEALTHY_STATUS: i32 = 0;

@@ -4,13 +4,11 @@
 use std::net::TcpListener;
 
 use sqlx::{Connection, Executor, SqliteConnection};
-
-use crate::{
-    support::{
-        Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
-    },
-    terminal::Terminal,
+use testkit::{
+    Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
 };
+
+use crate::terminal::Terminal;
 
 #[track_caller]
 fn assert_both_fail(terminal: &Terminal, settings: &str, cause: &str) {

@@ -1,11 +1,9 @@
 //! `fencegate history`, and what `fencegate run` leaves there.
 
 use serde_json::{Value, json};
+use testkit::{Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT};
 
-use crate::{
-    support::{Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status, json as parse_json},
-};
+use crate::terminal::{Terminal, exit_status, json as parse_json};
 
 /// Returns outcome and exit code of each lease, the newest first.
 fn outcomes(terminal: &Terminal, fence: &str) -> Value {

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use fencegate::client::Client;
-
-use crate::{
-    support::{
-        Backend, Etcd, Postgres, Redis, Session,
-        backend::{etcd_url, name},
-        eventually,
-        eventually::CONDITION_TIMEOUT,
-    },
-    terminal::{Terminal, json},
+use testkit::{
+    Backend, Etcd, Postgres, Redis, Session,
+    backend::{etcd_url, name},
+    eventually,
+    eventually::CONDITION_TIMEOUT,
 };
+
+use crate::terminal::{Terminal, json};
 
 fn terminal_on(backend: &Backend) -> Terminal {
     let mut terminal = Terminal::new();

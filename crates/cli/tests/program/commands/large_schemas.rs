@@ -1,9 +1,8 @@
 //! The commands beside many tables, partitions, rows and fences.
 
-use crate::{
-    support::{Postgres, Proxy, Session},
-    terminal::{Terminal, exit_status, json},
-};
+use testkit::{Postgres, Proxy, Session};
+
+use crate::terminal::{Terminal, exit_status, json};
 
 const PROTECT_ALL: &str = "fencegate protect --all-tables public --mode optional";
 

@@ -3,14 +3,12 @@
 use std::process::Stdio;
 
 use serde_json::json;
-
-use crate::{
-    support::{
-        Backend, Etcd, Redis, ZooKeeper, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT,
-        gateway::ClientsFile, ports::Port,
-    },
-    terminal::{Terminal, exit_status, json},
+use testkit::{
+    Backend, Etcd, Redis, ZooKeeper, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT,
+    gateway::ClientsFile, ports::Port,
 };
+
+use crate::terminal::{Terminal, exit_status, json};
 
 #[tokio::test]
 async fn lease_is_acquired_shown_renewed_and_released() {

@@ -2,11 +2,9 @@
 
 use fencegate::client::{Client, RowKey, WriteOptions};
 use serde_json::json;
+use testkit::{Backend, Postgres, Session, baseline::V0_1_12, postgres};
 
-use crate::{
-    support::{Backend, Postgres, Session, baseline::V0_1_12, postgres},
-    terminal::{Terminal, exit_status, json},
-};
+use crate::terminal::{Terminal, exit_status, json};
 
 const PROTECT_ALL: &str = "fencegate protect --all-tables public --mode optional";
 

@@ -1,11 +1,9 @@
 //! `fencegate protect`, `unprotect` and `migrate`.
 
 use serde_json::json;
+use testkit::{Backend, Postgres, Session};
 
-use crate::{
-    support::{Backend, Postgres, Session},
-    terminal::{Terminal, json},
-};
+use crate::terminal::{Terminal, json};
 
 async fn open() -> (Backend, Session, Terminal) {
     let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());

@@ -1,9 +1,8 @@
 //! `fencegate write` and `read`, and where they find the token.
 
-use crate::{
-    support::Backend,
-    terminal::{Terminal, json},
-};
+use testkit::Backend;
+
+use crate::terminal::{Terminal, json};
 
 #[tokio::test]
 async fn records_are_written_and_read() {

@@ -1,11 +1,9 @@
 //! `fencegate status` and `rejections`: holders and refused writes.
 
 use serde_json::json;
+use testkit::{Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, ports::Port};
 
-use crate::{
-    support::{Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, ports::Port},
-    terminal::{Terminal, json},
-};
+use crate::terminal::{Terminal, json};
 
 #[tokio::test]
 async fn holders_and_refused_writes_are_shown_by_gateway_and_database() {

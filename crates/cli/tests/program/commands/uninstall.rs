@@ -1,9 +1,8 @@
 //! `fencegate uninstall`, while jobs run.
 
-use crate::{
-    support::{Backend, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{Backend, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT};
+
+use crate::terminal::{Terminal, exit_status};
 
 const SCHEMAS: &str = "select count(*) from pg_namespace where nspname = 'fencegate'";
 

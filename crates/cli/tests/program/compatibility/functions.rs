@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use regex::Regex;
 use sqlx::{AssertSqlSafe, Column, Executor, SqlSafeStr, Statement, TypeInfo};
+use testkit::{Backend, Postgres, Session};
 
 use super::{LAST_RELEASE, V0_1_0, V0_1_7};
-use crate::support::{Backend, Postgres, Session};
 
 /// A line of `functions.txt`, such as `owner function reopen(fence text, ...) -> reopen boolean`.
 const DECLARATION: &str = r"^(owner )?(\w+) (\w+)(?:\((.*)\))?(?: -> (.*))?$";

@@ -35,7 +35,7 @@ mod steady_load;
 mod stored_data;
 mod upgrades;
 
-use crate::support::baseline::{
+use testkit::baseline::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
     V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0,
 };

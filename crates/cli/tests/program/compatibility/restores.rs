@@ -1,10 +1,9 @@
 //! Restores of dumps, as docs/operations.md describes them.
 
+use testkit::{Postgres, Session, postgres};
+
 use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14, V0_2_0};
-use crate::{
-    support::{Postgres, Session, postgres},
-    terminal::Terminal,
-};
+use crate::terminal::Terminal;
 
 const MIX: &str = "a mix of two versions";
 const REMEDY: &str = "Restore the backup into an empty database";
@@ -70,7 +69,7 @@ fn remedies(report: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the script of the manual, for a `pg_dump` of the server's version.
 fn way_out() -> String {
-    let page = include_str!("../../../docs/operations.md");
+    let page = include_str!("../../../../../docs/operations.md");
     let section = page.split("### Restore\n").nth(1).unwrap();
     let script = section.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
     let pg_dump = postgres::command("pg_dump");

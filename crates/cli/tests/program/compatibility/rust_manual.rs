@@ -5,15 +5,16 @@
 
 use fencegate::Locks;
 use sqlx::PgPool;
+use testkit::{Backend, Session, eventually::CONDITION_TIMEOUT};
 
-use crate::{
-    database_url::with_database_url,
-    support::{Backend, Session, eventually::CONDITION_TIMEOUT},
-};
+use crate::database_url::with_database_url;
 
 macro_rules! include_block {
     ($file:literal) => {
-        include!(concat!("../../compatibility/0.2.0/manual/rust/", $file));
+        include!(concat!(
+            "../../../../../tests/compatibility/0.2.0/manual/rust/",
+            $file
+        ));
     };
 }
 
@@ -233,7 +234,7 @@ mod passing_a_token {
     async fn handler_writes_only_with_the_current_token() {
         let mut shop = super::Shop::open().await;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = crate::support::gateway::HttpClient::new(listener.local_addr().unwrap().port());
+        let client = testkit::gateway::HttpClient::new(listener.local_addr().unwrap().port());
         let router = axum::Router::new().route("/{id}", axum::routing::post(pay));
         tokio::spawn(axum::serve(listener, router.with_state(shop.pool.clone())).into_future());
 

@@ -15,7 +15,7 @@ use crate::terminal::{Terminal, json, side_by_side};
 /// A file of 0.1.14 with a row in every table. The other files have no reservation, no forced release and no
 /// rejection.
 const ALL_TABLES: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
+    env!("CARGO_WORKSPACE_DIR"),
     "/tests/compatibility/0.1.14/sqlite_all_tables.db"
 );
 

@@ -4,12 +4,10 @@ use std::cell::Cell;
 
 use fencegate::internal::database::schema::{SCRIPT, migrate};
 use futures::future::join_all;
+use testkit::Session;
 
 use super::{LAST_RELEASE, V0_1_2, V0_1_3, V0_1_14};
-use crate::{
-    support::Session,
-    terminal::{Terminal, exit_status},
-};
+use crate::terminal::{Terminal, exit_status};
 
 /// Makes the calls of the restored release wait for the end of the upgrade. They would give up after five
 /// seconds, and a busy machine can take that long to run the upgrade's statements.

@@ -1,13 +1,12 @@
 //! Data that a release stored is opened, and its protections hold.
 
+use testkit::{Postgres, Session};
+
 use super::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
     V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0,
 };
-use crate::{
-    support::{Postgres, Session},
-    terminal::{Terminal, json},
-};
+use crate::terminal::{Terminal, json};
 
 /// The token of a lease of then.
 fn token(baseline: Baseline, name: &str) -> String {

@@ -1,12 +1,10 @@
 //! A remedy in SQL reaches databases of earlier releases: their functions and triggers are replaced, or named.
 
 use fencegate::internal::database::schema::SCRIPT;
+use testkit::{Postgres, Session, postgres};
 
 use super::{BASELINES, V0_1_1, V0_1_2, V0_2_0};
-use crate::{
-    support::{Postgres, Session, postgres},
-    terminal::Terminal,
-};
+use crate::terminal::Terminal;
 
 const OUTDATED: &str = "select coalesce(string_agg(relation::text, ' ' order by relation::text), '') from fencegate.outdated_protections()";
 

@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use serde_json::json;
 use sqlx::postgres::PgConnectOptions;
-
-use crate::{
-    support::{
-        Etcd, Postgres, Process, Session, eventually,
-        eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, Program},
-        postgres,
-    },
-    terminal::Terminal,
+use testkit::{
+    Etcd, Postgres, Process, Session, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, Program},
+    postgres,
 };
+
+use crate::terminal::Terminal;
 
 /// The passwords `first` and `second`, hashed with one iteration. The usual 4,096 are slow in a debug build.
 const FIRST_VERIFIER: &str = "SCRAM-SHA-256$1:c2FsdA==$\
@@ -144,10 +142,9 @@ async fn rust_program_sets_new_options_and_keeps_its_lease() {
     lease.renew().await.unwrap();
 }
 
-#[cfg(feature = "redis")]
 #[tokio::test]
 async fn gateway_follows_the_password_of_redis() {
-    let (redis, program) = (crate::support::Redis::start().await, Program::new());
+    let (redis, program) = (testkit::Redis::start().await, Program::new());
     let mut admin = redis.connect().await;
     let mut run = async |line: &str| {
         let words: Vec<_> = line.split(' ').collect();

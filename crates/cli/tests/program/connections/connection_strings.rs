@@ -9,14 +9,12 @@ use std::{
 use fencegate::{PrimaryPool, internal::database::postgres as database};
 use serde_json::json;
 use tempfile::TempDir;
-
-use crate::{
-    support::{
-        Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
-        gateway::HttpClient, postgres,
-    },
-    terminal::{Terminal, exit_status, side_by_side},
+use testkit::{
+    Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
+    gateway::HttpClient, postgres,
 };
+
+use crate::terminal::{Terminal, exit_status, side_by_side};
 
 const CASES: &str = include_str!("connection_strings.txt");
 

@@ -1,9 +1,8 @@
 //! Where the locks are: one rule for all verbs, and the output names the place.
 
-use crate::{
-    support::{Postgres, Session},
-    terminal::{Terminal, json},
-};
+use testkit::{Postgres, Session};
+
+use crate::terminal::{Terminal, json};
 
 #[tokio::test]
 async fn first_setting_counts() {

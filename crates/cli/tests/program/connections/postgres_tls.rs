@@ -8,14 +8,12 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::TempDir;
-
-use crate::{
-    support::{
-        Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
-        ports::Port, postgres,
-    },
-    terminal::Terminal,
+use testkit::{
+    Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
+    ports::Port, postgres,
 };
+
+use crate::terminal::Terminal;
 
 /// The field of a certificate that says X.509 version 3, in DER.
 const VERSION_3: [u8; 5] = [0xa0, 3, 2, 1, 2];

@@ -1,10 +1,8 @@
 //! `fencegate doctor` and the demo, with lock services that demand a client certificate and a login.
 
-use crate::{
-    commands::demo::play,
-    support::{Etcd, certificates::write_certificates, folder},
-    terminal::Terminal,
-};
+use testkit::{Etcd, certificates::write_certificates, folder};
+
+use crate::{commands::demo::play, terminal::Terminal};
 
 #[tokio::test]
 async fn doctor_and_demo_log_in_over_tls() {
@@ -13,10 +11,7 @@ async fn doctor_and_demo_log_in_over_tls() {
     let files = folder.path().display();
     let etcd = Etcd::builder().tls(folder.path()).start().await;
     #[cfg(feature = "zookeeper-tls")]
-    let zookeeper = crate::support::ZooKeeper::builder()
-        .tls(folder.path())
-        .start()
-        .await;
+    let zookeeper = testkit::ZooKeeper::builder().tls(folder.path()).start().await;
     let terminal = Terminal::new();
     let etcdctl = format!(
         "etcdctl --endpoints=https://{} --cacert={files}/ca.pem --cert={files}/client.pem --key={files}/client.key",

@@ -7,9 +7,10 @@ use sqlx::{
     Executor, PgPool,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
+use testkit::eventually::CONDITION_TIMEOUT;
 use tokio::{sync::Barrier, time::timeout};
 
-use crate::{database_url::with_database_url, support::eventually::CONDITION_TIMEOUT};
+use crate::database_url::with_database_url;
 
 async fn create_tables(pool: &PgPool) -> sqlx::Result<()> {
     pool.execute("create table invoice as select false as paid")
@@ -41,7 +42,7 @@ fn sqlx_recipe_passes() {
             stale_job_pays_nothing().unwrap();
         }
     }
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/application-tests.md"));
+    let page = std::fs::read_to_string(concat!(env!("CARGO_WORKSPACE_DIR"), "/docs/application-tests.md"));
     assert!(page.unwrap().contains(include_str!("sqlx_recipe.rs")));
     with_database_url("sqlx_recipe_passes", recipe::run);
 }

@@ -5,7 +5,7 @@ const MAX_WORDS: usize = 200;
 /// Counts as `wc -w` does, so headings and the dashes of lists are words.
 #[test]
 fn each_release_has_at_most_200_words() {
-    let releases: Vec<_> = include_str!("../../../CHANGELOG.md")
+    let releases: Vec<_> = include_str!("../../../../../CHANGELOG.md")
         .split("\n## ")
         .skip(1)
         .collect();

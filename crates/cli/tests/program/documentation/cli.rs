@@ -1,9 +1,11 @@
 //! docs/cli.md: it has all verbs and variables, and its examples have the output on the page.
 
-use super::run;
-use crate::{support::manual::assert_up_to_date, terminal::Terminal};
+use testkit::manual::assert_up_to_date;
 
-const CLI_PAGE: &str = include_str!("../../../docs/cli.md");
+use super::run;
+use crate::terminal::Terminal;
+
+const CLI_PAGE: &str = include_str!("../../../../../docs/cli.md");
 
 #[tokio::test]
 async fn every_example_has_the_output_on_the_page() {
@@ -69,4 +71,13 @@ fn every_variable_is_on_the_page() {
     for name in names.iter().filter(|name| name.starts_with("FENCEGATE_")) {
         assert!(CLI_PAGE.contains(&format!("`{name}`")), "{name}");
     }
+}
+
+#[test]
+fn page_has_the_exit_statuses_of_the_program() {
+    let table = include_str!("../../../src/exit_statuses.md");
+    assert!(
+        CLI_PAGE.contains(table),
+        "copy crates/cli/src/exit_statuses.md into docs/cli.md"
+    );
 }

@@ -3,13 +3,11 @@
 use std::fs;
 
 use regex::Regex;
+use testkit::{Backend, Etcd, Redis, Session, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT};
 
-use crate::{
-    support::{Backend, Etcd, Redis, Session, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use crate::terminal::{Terminal, exit_status};
 
-const PAGE: &str = include_str!("../../../docs/external-locks.md");
+const PAGE: &str = include_str!("../../../../../docs/external-locks.md");
 
 /// What the page leaves to the reader: a name, and work that lasts until there is a file.
 const PYTHON_START: &str = "

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 
 use regex::Regex;
 use serde_json::Value;
+use testkit::Backend;
 
 use super::run;
-use crate::{support::Backend, terminal::Terminal};
+use crate::terminal::Terminal;
 
-const HTTP_PAGE: &str = include_str!("../../../docs/http.md");
-const ROWS_PAGE: &str = include_str!("../../../docs/rows.md");
+const HTTP_PAGE: &str = include_str!("../../../../../docs/http.md");
+const ROWS_PAGE: &str = include_str!("../../../../../docs/rows.md");
 
 /// Returns the operations in the description of the API: method, route, and operation.
 fn operations(description: &Value) -> impl Iterator<Item = (String, &String, &Value)> {
@@ -22,7 +23,7 @@ fn operations(description: &Value) -> impl Iterator<Item = (String, &String, &Va
 }
 
 fn description() -> Value {
-    serde_json::from_str(include_str!("../../../docs/openapi.json")).unwrap()
+    serde_json::from_str(include_str!("../../../../../docs/openapi.json")).unwrap()
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::{
 use regex::Regex;
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_WORKSPACE_DIR"))
 }
 
 /// Returns the files and folders that Git does not ignore.

@@ -2,12 +2,11 @@
 
 use std::fs;
 
-use crate::{
-    support::{Backend, Postgres, Session},
-    terminal::Terminal,
-};
+use testkit::{Backend, Postgres, Session};
 
-const PAGE: &str = include_str!("../../../docs/migrations.md");
+use crate::terminal::Terminal;
+
+const PAGE: &str = include_str!("../../../../../docs/migrations.md");
 
 const CREATE_INVOICE: &str = "create table invoice (id int primary key, tenant_id int not null);
     insert into invoice values (1, 7), (2, 8);

@@ -24,8 +24,8 @@ use regex::Regex;
 use crate::terminal::Terminal;
 
 /// Debian's own Python is too old for the client. `tools/build python` installs this one's drivers.
-const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/venv/bin/python");
-const PYTHON_CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
+const PYTHON: &str = concat!(env!("CARGO_WORKSPACE_DIR"), "/target/venv/bin/python");
+const PYTHON_CLIENT: &str = concat!(env!("CARGO_WORKSPACE_DIR"), "/clients/python");
 
 /// A command in a `console` block of a page, and its output.
 struct Example {

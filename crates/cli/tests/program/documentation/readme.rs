@@ -1,9 +1,8 @@
 //! README.md: its commands in the shell, and its Python code.
 
-use crate::{
-    support::{Backend, ports::Port},
-    terminal::Terminal,
-};
+use testkit::{Backend, ports::Port};
+
+use crate::terminal::Terminal;
 
 /// The SQLAlchemy application that the Python code assumes.
 const PYTHON_APPLICATION: &str = "
@@ -18,7 +17,7 @@ class Invoice(sqlalchemy.orm.declarative_base()):
 
 /// Returns the block in this language that contains `part`.
 fn block(language: &str, part: &str) -> &'static str {
-    let page = include_str!("../../../README.md");
+    let page = include_str!("../../../../../README.md");
     let blocks = page
         .split(&format!("```{language}\n"))
         .skip(1)
@@ -39,7 +38,7 @@ async fn late_write_over_http_is_refused() {
     let terminal = Terminal::with_gateway_on(&backend.url, &["--table", table]).await;
     let gateway = terminal.variable("FENCEGATE_GATEWAY");
     super::run(
-        include_str!("../../../README.md"),
+        include_str!("../../../../../README.md"),
         &terminal,
         "http://127.0.0.1:7411",
         gateway,
@@ -52,7 +51,7 @@ async fn example_over_http_says_that_etcd_is_down() {
     let unused_port = Port::reserve();
     let locks = format!("etcd://127.0.0.1:{}", unused_port.number());
     let terminal = Terminal::with_gateway(&["--locks", &locks]).await;
-    let examples = super::examples(include_str!("../../../README.md"));
+    let examples = super::examples(include_str!("../../../../../README.md"));
     let first_lease = examples
         .iter()
         .position(|example| example.command.contains("/lease"))

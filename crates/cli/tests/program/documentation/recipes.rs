@@ -1,12 +1,11 @@
 //! docs/passing-a-token.md: the recipes for services without a client, run as they are shown.
 
-use crate::{
-    support::{
-        Backend, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::HttpClient, installed_programs,
-        ports::Port,
-    },
-    terminal::Terminal,
+use testkit::{
+    Backend, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::HttpClient, installed_programs,
+    ports::Port,
 };
+
+use crate::terminal::Terminal;
 
 /// What a Rails application has around its controller.
 const RAILS_APPLICATION: &str = r#"
@@ -33,7 +32,7 @@ handler.run(InvoicesController.action(:pay), Host: "127.0.0.1", Port: ARGV[0])
 "#;
 
 fn function_for_postgrest() -> &'static str {
-    let (_, recipes) = include_str!("../../../docs/passing-a-token.md")
+    let (_, recipes) = include_str!("../../../../../docs/passing-a-token.md")
         .split_once("## Without a client")
         .unwrap();
     let (_, block) = recipes.split_once("```sql\n").unwrap();
@@ -86,13 +85,13 @@ async fn only_the_holder_pays(files: &[(&str, &str)], command: &str) {
 #[tokio::test]
 async fn php_refuses_a_stale_caller() {
     installed_programs::find("php", "php-cli php-pgsql", &[]);
-    let route = include_str!("../../../examples/token_routes/pay.php");
+    let route = include_str!("../../../../../examples/token_routes/pay.php");
     only_the_holder_pays(&[("index.php", route)], "php -S 127.0.0.1:").await;
 }
 
 #[tokio::test]
 async fn rails_refuses_a_stale_caller() {
-    let controller = include_str!("../../../examples/token_routes/invoices_controller.rb");
+    let controller = include_str!("../../../../../examples/token_routes/invoices_controller.rb");
     let files = [
         ("controller.rb", controller),
         ("application.rb", RAILS_APPLICATION),

@@ -4,7 +4,7 @@ use std::fs;
 
 #[test]
 fn page_shows_the_recipes_that_are_run() {
-    let read = |file: &str| fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let read = |file: &str| fs::read_to_string(format!("{}/{file}", env!("CARGO_WORKSPACE_DIR"))).unwrap();
     let page = read("docs/rust.md");
     for library in ["sqlx", "deadpool", "diesel", "sea_orm", "sqlx_08"] {
         let file = format!("examples/database_libraries/src/with_{library}.rs");

@@ -1,10 +1,9 @@
 //! The SQL of docs/sql.md and of the how-to pages, and the table of errors.
 
 use regex::Regex;
+use testkit::{Backend, Session};
 
-use crate::support::{Backend, Session};
-
-const SQL_PAGE: &str = include_str!("../../../docs/sql.md");
+const SQL_PAGE: &str = include_str!("../../../../../docs/sql.md");
 
 /// Returns the statements in the `sql` blocks of a page, without comments.
 fn statements(page: &str) -> Vec<String> {
@@ -58,11 +57,11 @@ async fn every_statement_of_the_how_to_pages_succeeds() {
     session.must(create).await;
     let mut token = String::new();
     for page in [
-        include_str!("../../../docs/scheduled-jobs.md"),
-        include_str!("../../../docs/incidents.md"),
-        include_str!("../../../docs/leader-election.md"),
-        include_str!("../../../docs/protected-tables.md"),
-        include_str!("../../../docs/migrations.md"),
+        include_str!("../../../../../docs/scheduled-jobs.md"),
+        include_str!("../../../../../docs/incidents.md"),
+        include_str!("../../../../../docs/leader-election.md"),
+        include_str!("../../../../../docs/protected-tables.md"),
+        include_str!("../../../../../docs/migrations.md"),
     ] {
         let statements = statements(page);
         assert!(!statements.is_empty());
@@ -85,13 +84,16 @@ fn table_of_errors_is_complete() {
             .map(|code| code.as_str().to_owned())
             .collect()
     };
-    assert_eq!(codes(SQL_PAGE), codes(include_str!("../../../sql/schema.sql")));
+    assert_eq!(
+        codes(SQL_PAGE),
+        codes(include_str!("../../../../../sql/schema.sql"))
+    );
 }
 
 /// pg_cron sends its command as this test does.
 #[tokio::test]
 async fn recipe_for_pg_cron_bills_each_day_once_through_a_failure_and_a_pause() {
-    let page = include_str!("../../../examples/schedulers/README.md");
+    let page = include_str!("../../../../../examples/schedulers/README.md");
     let recipe = page.split("```plpgsql\n").nth(1).unwrap();
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;

@@ -4,8 +4,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use regex::Regex;
-
-use crate::support::{Backend, manual::assert_up_to_date};
+use testkit::{Backend, manual::assert_up_to_date};
 
 /// Returns the arguments, the result, and whether every role may call it, for each function with a name.
 /// A procedure has no result.
@@ -24,7 +23,7 @@ const COLUMNS_QUERY: &str = "
 
 /// Returns the names of the public functions and views, each with its folder.
 fn public_names() -> BTreeMap<&'static str, &'static str> {
-    let lines = include_str!("../../../sql/README.md").lines();
+    let lines = include_str!("../../../../../sql/README.md").lines();
     let mut names = BTreeMap::new();
     for row in lines.filter_map(|line| line.strip_prefix("| [")) {
         let (folder, _) = row.split_once(']').unwrap();
@@ -37,7 +36,7 @@ fn public_names() -> BTreeMap<&'static str, &'static str> {
 /// Returns the name as a link to its source, if it has a file of its own.
 fn source_link(name: &str, folder: &str) -> String {
     let file = format!("sql/{folder}/{name}.sql");
-    if Path::new(env!("CARGO_MANIFEST_DIR")).join(&file).exists() {
+    if Path::new(env!("CARGO_WORKSPACE_DIR")).join(&file).exists() {
         format!("[`{name}`](../{file})")
     } else {
         format!("`{name}`")

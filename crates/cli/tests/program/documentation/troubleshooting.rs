@@ -2,20 +2,18 @@
 
 use fencegate::Lease;
 use regex::Regex;
+use testkit::{Backend, ports::Port};
 
-use crate::{
-    support::{Backend, ports::Port},
-    terminal::Terminal,
-};
+use crate::terminal::Terminal;
 
 const MISTAKES: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/program/documentation/troubleshooting.sh"
+    env!("CARGO_WORKSPACE_DIR"),
+    "/crates/cli/tests/program/documentation/troubleshooting.sh"
 );
 
 /// Returns a pattern for each message. `...` stands for a part that varies.
 fn messages() -> Vec<Regex> {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/troubleshooting.md");
+    let page = concat!(env!("CARGO_WORKSPACE_DIR"), "/docs/troubleshooting.md");
     let page = std::fs::read_to_string(page).unwrap();
     let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
     let patterns = headings.map(|heading| regex::escape(heading.trim_matches('`')).replace(r"\.\.\.", ".+"));

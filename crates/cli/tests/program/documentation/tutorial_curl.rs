@@ -1,11 +1,10 @@
 //! docs/tutorial-curl.md, with a private etcd and a private gateway in place of those on the page.
 
-use crate::{
-    support::{Backend, Etcd},
-    terminal::Terminal,
-};
+use testkit::{Backend, Etcd};
 
-const PAGE: &str = include_str!("../../../docs/tutorial-curl.md");
+use crate::terminal::Terminal;
+
+const PAGE: &str = include_str!("../../../../../docs/tutorial-curl.md");
 
 /// Returns the text between the first `start` on the page and the next `end`.
 fn between(start: &str, end: char) -> &'static str {

@@ -6,15 +6,13 @@ use std::process::{Child, Stdio};
 
 use futures::{StreamExt, stream};
 use rustix::process::{Signal, kill_process};
-
-use crate::{
-    support::{
-        Backend, eventually,
-        eventually::CONDITION_TIMEOUT,
-        process::{is_alive, pid},
-    },
-    terminal::Terminal,
+use testkit::{
+    Backend, eventually,
+    eventually::CONDITION_TIMEOUT,
+    process::{is_alive, pid},
 };
+
+use crate::terminal::Terminal;
 
 /// A cell says what happens to the job's last write. `row`: it is stored. `refused`: Postgres refuses it.
 /// `none`: it is never sent. `+daemon`: the daemon outlives `run`, which no other process may. `?`:

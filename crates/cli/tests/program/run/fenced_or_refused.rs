@@ -2,17 +2,15 @@
 //! command.
 
 use rustix::process::Signal;
+use testkit::{
+    Backend, PgBouncer, Postgres, Session, baseline::V0_1_14, eventually, eventually::CONDITION_TIMEOUT,
+};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
 };
 
-use crate::{
-    support::{
-        Backend, PgBouncer, Postgres, Session, baseline::V0_1_14, eventually, eventually::CONDITION_TIMEOUT,
-    },
-    terminal::{Terminal, exit_status},
-};
+use crate::terminal::{Terminal, exit_status};
 
 pub(super) const RUN: &str = "fencegate run billing --ttl 10m --";
 const SCHEDULED: &str = "fencegate run billing --once-for 2026-12-26 --ttl 10m -- echo ran";

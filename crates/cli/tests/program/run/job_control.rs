@@ -1,8 +1,9 @@
 //! `fencegate run` on a terminal, under an interactive shell: the keyboard, Ctrl-C, Ctrl-Z and `fg`.
 
+use testkit::{eventually, eventually::CONDITION_TIMEOUT, process::is_alive};
+
 use crate::{
     shell::{CTRL_C, CTRL_Z, Shell},
-    support::{eventually, eventually::CONDITION_TIMEOUT, process::is_alive},
     terminal::Terminal,
 };
 

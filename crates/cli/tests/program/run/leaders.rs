@@ -1,13 +1,11 @@
 //! `fencegate run --lead`: candidates that are paused, killed and cut off.
 
 use rustix::process::Signal;
-
-use crate::{
-    support::{
-        Backend, Process, Proxy, Session, eventually, eventually::CONDITION_TIMEOUT, process::is_alive,
-    },
-    terminal::{Terminal, exit_status},
+use testkit::{
+    Backend, Process, Proxy, Session, eventually, eventually::CONDITION_TIMEOUT, process::is_alive,
 };
+
+use crate::terminal::{Terminal, exit_status};
 
 /// Writes for as long as it lives, and ignores SIGTERM and errors. All its processes share a lock on a file,
 /// so the next command of this candidate notices if one of them is left.

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{
-    support::{Backend, Postgres, Process, Session, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{Backend, Postgres, Process, Session, eventually, eventually::CONDITION_TIMEOUT};
+
+use crate::terminal::{Terminal, exit_status};
 
 /// Starts a Postgres that accepts 20 connections from ordinary roles, such as `app`.
 async fn small_server() -> (Backend, Session, Terminal) {

@@ -22,13 +22,11 @@ mod process_groups;
 use std::{io::Write as _, os::unix::process::ExitStatusExt, process::Stdio};
 
 use rustix::process::Signal;
-
-use crate::{
-    support::{
-        Backend, Etcd, Redis, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, process::is_alive,
-    },
-    terminal::{Terminal, exit_status, wait_for_output},
+use testkit::{
+    Backend, Etcd, Redis, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, process::is_alive,
 };
+
+use crate::terminal::{Terminal, exit_status, wait_for_output};
 
 /// Returns a terminal with its locks in the database of the user, and one that uses a gateway.
 async fn terminals() -> [Terminal; 2] {

@@ -1,9 +1,8 @@
 //! `fencegate run --preempt`.
 
-use crate::{
-    support::{Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT};
+
+use crate::terminal::{Terminal, exit_status};
 
 async fn repair_passes_the_holder_and_an_earlier_waiter(terminal: &Terminal) {
     let worker = "fencegate run tenant:7 --ttl 10m -- sh -c 'touch begun; exec sleep 600'";

@@ -2,11 +2,9 @@
 //! column for.
 
 use rustix::process::Signal;
+use testkit::{Process, eventually, eventually::CONDITION_TIMEOUT, process::is_alive};
 
-use crate::{
-    support::{Process, eventually, eventually::CONDITION_TIMEOUT, process::is_alive},
-    terminal::{Terminal, exit_status},
-};
+use crate::terminal::{Terminal, exit_status};
 
 /// Counts its SIGTERMs, and goes on until the file `finish` exists.
 const WORKER: &str = "trap 'echo >> terms' TERM; echo $$ > pid; mv pid worker

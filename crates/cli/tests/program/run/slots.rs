@@ -1,9 +1,8 @@
 //! `fencegate run --limit`.
 
-use crate::{
-    support::{Backend, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{Backend, eventually, eventually::CONDITION_TIMEOUT};
+
+use crate::terminal::{Terminal, exit_status};
 
 #[tokio::test]
 async fn waiter_gets_the_slot_that_another_run_has_lost() {

@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
+use testkit::{PgBouncer, eventually, eventually::CONDITION_TIMEOUT};
+
 use super::fenced_or_refused::{RUN, open};
-use crate::{
-    support::{PgBouncer, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, json},
-};
+use crate::terminal::{Terminal, json};
 
 const INSERT: &str = "psql -Xq $DATABASE_URL -c 'insert into bill values (1)'";
 const LOSE: &str = "fencegate lease release billing --force";

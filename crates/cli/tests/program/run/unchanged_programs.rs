@@ -1,12 +1,10 @@
 //! `fencegate run` around psql, which does not know fencegate, and writes to a protected table.
 
-use crate::{
-    support::{
-        Backend, PgBouncer, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT,
-        gateway::ClientsFile,
-    },
-    terminal::{Terminal, exit_status},
+use testkit::{
+    Backend, PgBouncer, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile,
 };
+
+use crate::terminal::{Terminal, exit_status};
 
 /// Creates a protected table with an invoice.
 async fn open() -> (Backend, Session, Terminal) {
@@ -187,7 +185,7 @@ async fn table_behind_a_pooler_refuses_and_leads_to_the_cause() {
         ),
     );
     assert!(error.contains("see docs/troubleshooting.md"), "{error}");
-    let page = include_str!("../../../docs/troubleshooting.md");
+    let page = include_str!("../../../../../docs/troubleshooting.md");
     let (_, section) = page.split_once("### `this transaction has no token`").unwrap();
     let causes = section.split("###").next().unwrap();
     assert!(causes.contains("pooler") && causes.contains("env -i"), "{causes}");

@@ -1,9 +1,8 @@
 //! Without a protected table, `fencegate run` is only a lock, and says so where that is no noise.
 
-use crate::{
-    support::{Backend, Postgres},
-    terminal::Terminal,
-};
+use testkit::{Backend, Postgres};
+
+use crate::terminal::Terminal;
 
 const NOTE: &str = "no table is protected";
 

@@ -1,13 +1,12 @@
 //! Messages and exit statuses after a mistake, or when a server is away.
 
-use crate::{
-    support::{
-        Backend, Postgres, Session,
-        gateway::{Authority, Program},
-        ports::Port,
-    },
-    terminal::{Terminal, side_by_side},
+use testkit::{
+    Backend, Postgres, Session,
+    gateway::{Authority, Program},
+    ports::Port,
 };
+
+use crate::terminal::{Terminal, side_by_side};
 
 #[test]
 fn error_names_the_mistake_and_what_to_write() {

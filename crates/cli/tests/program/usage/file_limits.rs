@@ -1,6 +1,8 @@
 //! Files that are larger than their limit: a huge one, and one without an end.
 
-use crate::{support::certificates::write_certificates, terminal::Terminal};
+use testkit::certificates::write_certificates;
+
+use crate::terminal::Terminal;
 
 /// Command lines that read the file `$F`.
 const SMALL_FILE_READERS: [&str; 17] = [

@@ -2,7 +2,7 @@
 
 use crate::terminal::Terminal;
 
-const EXAMPLES: &str = include_str!("../../../src/bin/fencegate/examples.txt");
+const EXAMPLES: &str = include_str!("../../../src/examples.txt");
 
 #[test]
 fn examples_can_be_copied_from_80_columns() {

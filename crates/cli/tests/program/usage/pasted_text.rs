@@ -1,9 +1,8 @@
 //! Text as people paste it, and as `.env` files, spreadsheets and Windows programs save it.
 
-use crate::{
-    support::{Backend, gateway::Authority},
-    terminal::{Terminal, side_by_side},
-};
+use testkit::{Backend, gateway::Authority};
+
+use crate::terminal::{Terminal, side_by_side};
 
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 

@@ -2,11 +2,9 @@
 
 use fencegate::internal::gateway::Config;
 use serde_json::Value;
+use testkit::gateway::Program;
 
-use crate::{
-    support::gateway::Program,
-    terminal::{Terminal, json},
-};
+use crate::terminal::{Terminal, json};
 
 /// Returns the settings of `serve` with this settings file and these flags, as `fencegate config print` has them.
 fn settings(file: &str, flags: &str) -> Value {

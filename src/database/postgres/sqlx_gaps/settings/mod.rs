@@ -1,7 +1,7 @@
 //! From a connection string to sqlx's options, with the meaning that the string has for psql.
 //!
 //! The parser of sqlx 0.9.1 differs from libpq in many details, and ignores what it does not know.
-//! `tests/program/connections/connection_strings.rs` compares this one with psql.
+//! `crates/cli/tests/program/connections/connection_strings.rs` compares this one with psql.
 
 mod certificate_files;
 mod connection_string;

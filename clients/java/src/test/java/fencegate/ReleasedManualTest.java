@@ -15,7 +15,7 @@ import org.junit.jupiter.api.io.TempDir;
 
 /**
  * The Java code in the manual of the last release runs on today's client.
- * tests/program/compatibility/mod.rs says when that copy of the manual may change.
+ * crates/cli/tests/program/compatibility/mod.rs says when that copy of the manual may change.
  */
 class ReleasedManualTest {
   private static final Pattern BLOCK = Pattern.compile("(?ms)^## ([^\n]+)\n\n```java\n(.*?)^```");

@@ -1,11 +1,13 @@
 //! The verdicts of `prove` on the applications in this folder's text files, each in a database of its own.
 
-use crate::{
-    support::{Postgres, Session},
-    terminal::{Terminal, side_by_side},
-};
+use testkit::{Postgres, Session};
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/commands/prove");
+use crate::terminal::{Terminal, side_by_side};
+
+const FOLDER: &str = concat!(
+    env!("CARGO_WORKSPACE_DIR"),
+    "/crates/cli/tests/program/commands/prove"
+);
 
 #[derive(Clone, Default)]
 struct Application {

@@ -3,11 +3,9 @@
 mod applications;
 
 use rustix::process::Signal;
+use testkit::{Etcd, Postgres, Redis, Session, eventually, eventually::CONDITION_TIMEOUT};
 
-use crate::{
-    support::{Etcd, Postgres, Redis, Session, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, json},
-};
+use crate::terminal::{Terminal, json};
 
 /// The account has 100, and each copy of the job adds 10.
 async fn open() -> (Postgres, Terminal) {
@@ -15,7 +13,10 @@ async fn open() -> (Postgres, Terminal) {
     terminal.set_database(&server.url());
     terminal.set(
         "SCRIPTS",
-        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/commands/prove"),
+        concat!(
+            env!("CARGO_WORKSPACE_DIR"),
+            "/crates/cli/tests/program/commands/prove"
+        ),
     );
     terminal.set("JOB", "psql -Xq -v ON_ERROR_STOP=1 -v locking= -f add_ten.sql");
     terminal.run(

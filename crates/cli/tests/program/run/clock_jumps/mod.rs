@@ -6,9 +6,8 @@
 use std::{path::PathBuf, process::Stdio, time::Duration};
 
 use tempfile::TempDir;
+use testkit::{Backend, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, folder};
 use tokio::process::Command;
-
-use crate::support::{Backend, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, folder};
 
 const DAY_SECONDS: i64 = 24 * 3600;
 
@@ -26,8 +25,8 @@ impl Clock {
             .args(["-shared", "-fPIC", "-O1", "-o"])
             .arg(clock.file("jump.so"))
             .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/tests/program/run/clock_jumps/jump.c"
+                env!("CARGO_WORKSPACE_DIR"),
+                "/crates/cli/tests/program/run/clock_jumps/jump.c"
             ))
             .arg("-ldl")
             .status()

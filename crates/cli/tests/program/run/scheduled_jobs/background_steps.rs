@@ -1,11 +1,9 @@
 //! Scheduled scripts that start a step with `&`, and do not wait for it.
 
 use rustix::process::Signal;
+use testkit::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT};
 
-use crate::{
-    support::{Backend, Session, eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use crate::terminal::{Terminal, exit_status};
 
 const RUN: &str = "fencegate run nightly --once-for 2026-12-26 --ttl 10m";
 const STATE: &str = "select fencegate.run_state('nightly', '2026-12-26Z') || ' ' || count(*) from bill";

@@ -1,10 +1,9 @@
 //! Neither a skip nor a release reports a success for a time that no client has run.
 
+use testkit::{Etcd, backend::etcd_url};
+
 use super::{RUN_FOR_A_DAY, machines, on_each_backend};
-use crate::{
-    support::{Etcd, backend::etcd_url},
-    terminal::{exit_status, side_by_side},
-};
+use crate::terminal::{exit_status, side_by_side};
 
 #[tokio::test]
 async fn time_that_no_holder_runs_exits_with_75_also_with_etcd() {

@@ -6,11 +6,9 @@ use std::{
 };
 
 use futures::future::join_all;
+use testkit::{Backend, Postgres, Proxy, Session};
 
-use crate::{
-    support::{Backend, Postgres, Proxy, Session},
-    terminal::Terminal,
-};
+use crate::terminal::Terminal;
 
 /// Its arguments are the number of the time, a fault, and the last statement of its transaction. Its parent is
 /// `fencegate run`. Nothing in the table keeps a time from being billed twice.

@@ -7,10 +7,9 @@ mod faults;
 mod signals;
 mod warnings;
 
-use crate::{
-    support::{Backend, Etcd, Proxy, backend::etcd_url},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{Backend, Etcd, Proxy, backend::etcd_url};
+
+use crate::terminal::{Terminal, exit_status};
 
 /// Two machines that share a database. Without its protected table, a job's first run would print a note.
 async fn machines() -> (Backend, [Terminal; 2]) {
@@ -236,19 +235,19 @@ fn forgotten_database_stops_the_job() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs GNU date")]
 async fn crontab_systemd_and_kubernetes_examples_run_the_job_once() {
     let (_backend, machines) = machines().await;
-    let crontab = include_str!("../../../../examples/cron/crontab");
+    let crontab = include_str!("../../../../../../examples/cron/crontab");
     assert!(crontab.lines().any(|line| line.starts_with("PATH=")), "{crontab}");
     let job = crontab
         .lines()
         .find(|line| line.contains("fencegate run"))
         .unwrap();
     let (_, cron) = job.split_once(" billing ").unwrap();
-    let service = include_str!("../../../../examples/cron/nightly-billing.service");
+    let service = include_str!("../../../../../../examples/cron/nightly-billing.service");
     let systemd = service
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart="))
         .unwrap();
-    let cronjob = include_str!("../../../../examples/cron/cronjob.yaml");
+    let cronjob = include_str!("../../../../../../examples/cron/cronjob.yaml");
     let kubernetes = cronjob
         .lines()
         .find_map(|line| line.trim().strip_prefix("- exec "));

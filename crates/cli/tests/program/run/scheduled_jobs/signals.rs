@@ -1,9 +1,8 @@
 //! Commands of `fencegate run` that get a signal, and a candidate that is paused.
 
-use crate::{
-    support::{eventually, eventually::CONDITION_TIMEOUT},
-    terminal::{Terminal, exit_status},
-};
+use testkit::{eventually, eventually::CONDITION_TIMEOUT};
+
+use crate::terminal::{Terminal, exit_status};
 
 #[test]
 fn command_that_exits_with_0_after_sighup_has_not_succeeded() {
