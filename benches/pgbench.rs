@@ -1,6 +1,5 @@
 //! Statements that pgbench repeats, prepared, on a Postgres server with the settings of its package.
 
-use fencegate::internal::connect;
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
 use testkit::{Postgres, postgres};
 
@@ -143,7 +142,7 @@ impl Pgbench {
             .start()
             .await;
 
-        let (_, store) = connect::open(&server.url(), None).await.unwrap();
+        let (_, store) = fencegate_gateway::open(&server.url(), None).await.unwrap();
         store.migrate().await.unwrap();
         // The same free space in each page as fencegate's records have.
         postgres::run(pgbench(&server).args(["--initialize", "--quiet", "--fillfactor=90", "postgres"]));
@@ -177,7 +176,7 @@ impl Pgbench {
                 .await
                 .unwrap();
             let url = server.url_of(database);
-            let (_, store) = connect::open(&url, None).await.unwrap();
+            let (_, store) = fencegate_gateway::open(&url, None).await.unwrap();
             store.migrate().await.unwrap();
             let fences = format!(
                 "insert into fencegate.current_token (name, number, granted_at) select 'fence-' || n, n, now() from generate_series(1, {fences}) n"

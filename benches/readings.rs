@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use fencegate::internal::connect;
 use sqlx::{AssertSqlSafe, PgPool, postgres::PgPoolOptions};
 use testkit::{
     Postgres, Process,
@@ -90,7 +89,7 @@ pub struct Readings {
 impl Readings {
     pub async fn start(server: &Postgres) -> Self {
         let url = server.create_database().await;
-        let (_, store) = connect::open(&url, None).await.unwrap();
+        let (_, store) = fencegate_gateway::open(&url, None).await.unwrap();
         store.migrate().await.unwrap();
         let options = PgPoolOptions::new().max_connections(1).test_before_acquire(false);
         let pool = options.connect(&url).await.unwrap();

@@ -100,7 +100,7 @@ pub(crate) async fn complete<T: Send + 'static>(future: impl Future<Output = T> 
 }
 
 /// Retries `release` until it succeeds, or until `expiry`, when the lock ends by itself.
-pub(crate) async fn retry_until<E: fmt::Display, F: Future<Output = Result<(), E>>>(
+pub async fn retry_until<E: fmt::Display, F: Future<Output = Result<(), E>>>(
     fence: &FenceName,
     expiry: Moment,
     release: impl Fn() -> F,
@@ -112,7 +112,7 @@ pub(crate) async fn retry_until<E: fmt::Display, F: Future<Output = Result<(), E
 
 /// Retries a release, or any other request, until it succeeds. After `give_up`, it returns the message of the
 /// last error.
-pub(crate) async fn retry<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(
+pub async fn retry<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(
     fence: &FenceName,
     give_up: Moment,
     release: impl Fn() -> F,
@@ -147,14 +147,14 @@ pub async fn wait_for_releases() {
 
 /// A guard that runs a future in the background when it is dropped, unless it was disarmed. It cleans up
 /// after an attempt whose caller was dropped, or whose outcome is unknown.
-pub(crate) struct UndoGuard<F: Future<Output = ()> + Send + 'static>(Option<F>);
+pub struct UndoGuard<F: Future<Output = ()> + Send + 'static>(Option<F>);
 
 impl<F: Future<Output = ()> + Send + 'static> UndoGuard<F> {
-    pub(crate) fn new(undo: F) -> Self {
+    pub fn new(undo: F) -> Self {
         Self(Some(undo))
     }
 
-    pub(crate) fn disarm(mut self) {
+    pub fn disarm(mut self) {
         self.0 = None;
     }
 }

@@ -6,12 +6,10 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-#[cfg(feature = "gateway")]
+#[cfg(feature = "internal")]
 use utoipa::ToSchema;
 
 pub use crate::problem_details::{FailedLine, HolderInfo, ProblemDetails};
-#[cfg(feature = "gateway")]
-use crate::store::{Operation, RecordInfo, WriteResult};
 use crate::{
     fence::{Fence, Holding, ScheduledTime, recent_times::TimeOutcome, rejections::StoredRejection},
     lease::DescribedFence,
@@ -19,51 +17,51 @@ use crate::{
 };
 
 /// The header that says whether the job has succeeded, in the response to a release that reports an outcome.
-pub(crate) const RUN_SUCCEEDED: &str = "run-succeeded";
+pub const RUN_SUCCEEDED: &str = "run-succeeded";
 
 /// The header with the code for that verdict's reason, such as `lease-lost`.
-pub(crate) const RUN_REASON: &str = "run-reason";
+pub const RUN_REASON: &str = "run-reason";
 
 /// The header with which the response to a forced release names the service that may still have the lock.
-pub(crate) const LOCK_MAY_REMAIN: &str = "lock-may-remain";
+pub const LOCK_MAY_REMAIN: &str = "lock-may-remain";
 
 /// The header in which a client repeats a path that a proxy may change. It has no prefix and no query.
-pub(crate) const SENT_PATH: &str = "fencegate-path";
+pub const SENT_PATH: &str = "fencegate-path";
 
 /// The longest `wait` that fencegate's clients send in one request, which is the default limit of a gateway.
 /// For a longer wait, they repeat the request with the same nonce.
-pub(crate) const MAX_REQUEST_WAIT: Duration = Duration::from_secs(300);
+pub const MAX_REQUEST_WAIT: Duration = Duration::from_secs(300);
 
 /// A lease, as its holder sees it.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = Lease))]
+#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = Lease))]
 pub struct LeaseResponse {
     /// The fence to write under, to renew and to release. With `limit`, that of the slot.
     pub fence: String,
     /// Sent with every write, renewal and release. A credential.
     #[cfg_attr(
-        feature = "gateway",
+        feature = "internal",
         schema(example = "1042-9f86d081884c7d659a2feaa0c55ad015")
     )]
     pub token: String,
     /// Number of the token. It rises with every lease of the fence.
-    #[cfg_attr(feature = "gateway", schema(example = "1042"))]
+    #[cfg_attr(feature = "internal", schema(example = "1042"))]
     pub number: String,
     /// The lock service may grant more than was requested.
-    #[cfg_attr(feature = "gateway", schema(example = "10s"))]
+    #[cfg_attr(feature = "internal", schema(example = "10s"))]
     pub ttl: String,
     pub expires_in_ms: u64,
-    #[cfg_attr(feature = "gateway", schema(example = "postgres"))]
+    #[cfg_attr(feature = "internal", schema(example = "postgres"))]
     pub lock_service: String,
 }
 
 /// Advice for a member of a group that shares fences.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = ShareAdvice))]
+#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = ShareAdvice))]
 pub struct ShareResponse {
     /// How many fences the member should hold. Null while its slot is not held: then keep all, and acquire
     /// none.
-    #[cfg_attr(feature = "gateway", schema(required))]
+    #[cfg_attr(feature = "internal", schema(required))]
     pub quota: Option<usize>,
     /// Up to `quota` minus `held` of the candidates that are free, in random order.
     pub free: Vec<String>,
@@ -71,8 +69,8 @@ pub struct ShareResponse {
 
 /// A fence and its current or last lease, as a list of fences shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct FenceInfo {
     /// The name of the fence.
     pub fence: String,
@@ -105,8 +103,8 @@ pub struct FenceInfo {
 
 /// A fence, and the state of its lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct FenceStatus {
     /// The fence and its current or last lease.
     #[serde(flatten)]
@@ -127,8 +125,8 @@ pub struct FenceStatus {
 
 /// One lease in the history of a fence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct HistoryEntry {
     /// The name of the fence.
     pub fence: String,
@@ -164,14 +162,14 @@ pub struct HistoryEntry {
 
 /// The latest scheduled times of a job.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct ScheduledTimeList {
     pub times: Vec<ScheduledTimeInfo>,
 }
 
 /// A scheduled time of a job, and the outcome of its runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 #[non_exhaustive]
 pub struct ScheduledTimeInfo {
     /// The scheduled time, as RFC 3339.
@@ -184,13 +182,13 @@ pub struct ScheduledTimeInfo {
 
 /// A record in a list, without its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RecordEntry {
     /// The key of the record.
     pub key: String,
     /// The version of the record, which rises with every write.
-    #[cfg_attr(feature = "gateway", schema(value_type = String))]
+    #[cfg_attr(feature = "internal", schema(value_type = String))]
     pub version: Version,
     /// The media type of the value.
     pub content_type: String,
@@ -202,29 +200,29 @@ pub struct RecordEntry {
 
 /// A record that was written.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct WrittenRecord {
     pub fence: String,
     pub key: String,
-    #[cfg_attr(feature = "gateway", schema(value_type = String))]
+    #[cfg_attr(feature = "internal", schema(value_type = String))]
     pub version: Version,
 }
 
 /// A row that was written.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct WrittenRow {
     pub fence: String,
     pub table: String,
     /// Its primary key, as in a path.
     pub key: String,
-    #[cfg_attr(feature = "gateway", schema(value_type = String))]
+    #[cfg_attr(feature = "internal", schema(value_type = String))]
     pub version: Version,
 }
 
 /// What an operation does to a row.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RowOperationKind {
     #[default]
@@ -236,20 +234,20 @@ pub enum RowOperationKind {
 
 /// An operation of a transaction on a row.
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = RowOperation))]
+#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = RowOperation))]
 #[serde(deny_unknown_fields)]
 pub struct RowOperationRequest {
     // Inline, because a generated Go client would declare the constants of `OperationKind` twice.
     #[serde(default)]
-    #[cfg_attr(feature = "gateway", schema(inline))]
+    #[cfg_attr(feature = "internal", schema(inline))]
     pub op: RowOperationKind,
     pub fence: String,
     pub table: String,
     /// The value of the primary key, or a list of the values of a composite one. An insert has none.
-    #[cfg_attr(feature = "gateway", schema(value_type = Option<serde_json::Value>))]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<serde_json::Value>))]
     pub key: Option<Box<RawValue>>,
     /// The columns. A delete has none.
-    #[cfg_attr(feature = "gateway", schema(value_type = Option<Object>))]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<Object>))]
     pub value: Option<Box<RawValue>>,
     /// A version, or `*`.
     pub if_match: Option<String>,
@@ -259,7 +257,7 @@ pub struct RowOperationRequest {
 
 /// What an operation does.
 #[derive(Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OperationKind {
     #[default]
@@ -269,7 +267,7 @@ pub enum OperationKind {
 
 /// An operation of a transaction, or a line of a bulk write.
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = Operation))]
+#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = Operation))]
 #[serde(deny_unknown_fields)]
 pub struct OperationRequest {
     #[serde(default)]
@@ -283,7 +281,7 @@ pub struct OperationRequest {
         deserialize_with = "raw_value",
         skip_serializing_if = "Option::is_none"
     )]
-    #[cfg_attr(feature = "gateway", schema(value_type = Option<serde_json::Value>))]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<serde_json::Value>))]
     pub value: Option<Box<RawValue>>,
     /// The value of a put, instead of `value`: any bytes.
     pub value_base64: Option<String>,
@@ -298,20 +296,20 @@ pub struct OperationRequest {
 
 /// The operation of a transaction that calls a function.
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = CallOperation))]
+#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = CallOperation))]
 #[serde(deny_unknown_fields)]
 pub struct CallOperationRequest {
-    #[cfg_attr(feature = "gateway", schema(inline))]
+    #[cfg_attr(feature = "internal", schema(inline))]
     pub op: CallOperationKind,
     pub fence: String,
     pub function: String,
     /// Arguments by their names.
-    #[cfg_attr(feature = "gateway", schema(value_type = Option<Object>))]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<Object>))]
     pub arguments: Option<Box<RawValue>>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CallOperationKind {
     Call,
@@ -319,17 +317,17 @@ pub enum CallOperationKind {
 
 /// The operation of a transaction that stores the success of a scheduled run.
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = CompleteOperation))]
+#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = CompleteOperation))]
 #[serde(deny_unknown_fields)]
 pub struct CompleteOperationRequest {
-    #[cfg_attr(feature = "gateway", schema(inline))]
+    #[cfg_attr(feature = "internal", schema(inline))]
     pub op: CompleteOperationKind,
     /// The fence of a lease that was acquired with `once_for`.
     pub fence: String,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CompleteOperationKind {
     Complete,
@@ -342,15 +340,15 @@ fn raw_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Ra
 
 /// Answer to a transaction.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct TransactionResult {
     pub results: Vec<OperationResult>,
 }
 
 /// The result of one operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct OperationResult {
     /// The fence under which the operation ran.
     pub fence: String,
@@ -361,20 +359,21 @@ pub struct OperationResult {
     /// `call` and `complete`.
     pub key: String,
     /// The new version of the record or row. It is null for `delete`, `call` and `complete`.
-    #[cfg_attr(feature = "gateway", schema(value_type = Option<String>))]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<String>))]
     pub version: Option<Version>,
     /// Whether the record or row existed before the operation. It is false for `call` and `complete`.
     pub existed: bool,
     /// The result of a call, unless the function returns `void`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "gateway", schema(value_type = Option<serde_json::Value>))]
-    pub(crate) result: Option<JsonText>,
+    #[cfg_attr(feature = "internal", schema(value_type = Option<serde_json::Value>))]
+    #[doc(hidden)]
+    pub result: Option<JsonText>,
 }
 
 /// JSON that is kept and compared as text. A `serde_json::Value` would round its numbers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct JsonText(pub(crate) Box<RawValue>);
+pub struct JsonText(pub Box<RawValue>);
 
 impl PartialEq for JsonText {
     fn eq(&self, other: &Self) -> bool {
@@ -386,8 +385,8 @@ impl Eq for JsonText {}
 
 /// A group of writes that were refused under the same token and fence, within about a second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RejectionInfo {
     /// The ID of this entry. Entries that were stored later have higher IDs.
     pub id: String,
@@ -423,8 +422,8 @@ pub struct RejectionInfo {
 
 /// The response to a gateway's readiness probe.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct GatewayHealth {
     /// The status is `ready`, `not-ready`, or `draining` while the gateway shuts down. A gateway can be
     /// `ready` while one of its servers is down, if it can still serve some requests.
@@ -448,8 +447,8 @@ pub struct GatewayHealth {
 
 /// The health of a gateway's database or lock service, as an admin sees it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct DependencyHealth {
     /// The kind of server. For the database, the name also includes its address.
     pub name: String,
@@ -459,8 +458,8 @@ pub struct DependencyHealth {
 
 /// Whether a server is down, since when, and what still works.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ServerHealth {
     /// The role of the server: `database` or `lock service`.
     pub role: String,
@@ -529,46 +528,11 @@ impl From<Holding> for HistoryEntry {
     }
 }
 
-#[cfg(feature = "gateway")]
-impl From<(Operation, WriteResult)> for OperationResult {
-    fn from((operation, written): (Operation, WriteResult)) -> Self {
-        let (table, key) = match &operation {
-            Operation::Record(record) => (None, record.key.to_string()),
-            Operation::Row(row) => (Some(row.table.name.clone()), row.written_key(&written)),
-            Operation::Bulk(_) | Operation::Call(_) | Operation::Complete(_) => (None, String::new()),
-        };
-        let result = written
-            .body
-            .map(|json| RawValue::from_string(json).expect("Postgres returns JSON"));
-        Self {
-            fence: operation.fence().to_string(),
-            table,
-            key,
-            version: written.version,
-            existed: written.existed,
-            result: result.map(JsonText),
-        }
-    }
-}
-
 impl From<(ScheduledTime, TimeOutcome)> for ScheduledTimeInfo {
     fn from((time, outcome): (ScheduledTime, TimeOutcome)) -> Self {
         Self {
             scheduled_for: time.to_string(),
             outcome: outcome.as_str().into(),
-        }
-    }
-}
-
-#[cfg(feature = "gateway")]
-impl From<RecordInfo> for RecordEntry {
-    fn from(record: RecordInfo) -> Self {
-        Self {
-            key: record.key.to_string(),
-            version: record.version,
-            content_type: record.content_type,
-            length: record.length,
-            updated_at: rfc3339(record.updated_at),
         }
     }
 }
@@ -592,10 +556,10 @@ impl From<StoredRejection> for RejectionInfo {
     }
 }
 
-pub(crate) fn milliseconds(duration: Duration) -> u64 {
+pub fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn rfc3339(time: OffsetDateTime) -> Option<String> {
+pub fn rfc3339(time: OffsetDateTime) -> Option<String> {
     time.format(&Rfc3339).ok()
 }

@@ -31,26 +31,27 @@
     feature = "client-base",
     doc = " - [`client`] has a typed client of the gateway, for programs that do not connect to the database."
 )]
-// The other features that need Unix include one of these two. The `cfg` then empties the crate, so that this
-// message is not buried under the errors of their code. That removes all items, so it is in an attribute.
+// The `cfg` empties the crate, so that this message is not buried under the errors of SQLite's code. That
+// removes all items, so the message is in an attribute.
 #![cfg_attr(
-    all(windows, any(feature = "sqlite-base", feature = "gateway")),
+    all(windows, feature = "sqlite-base"),
     doc = compile_error!(
-        "fencegate's program, gateway and SQLite store need Unix. On Windows, turn off the default features, \
-         and choose from postgres, postgres-base, etcd, zookeeper, zookeeper-tls, redis, client, client-base \
-         and axum. For everything else, use WSL."
+        "fencegate's program, gateway and SQLite store need Unix. On Windows, choose from the features \
+         postgres, postgres-base, etcd, zookeeper, zookeeper-tls, redis, client, client-base and axum. For \
+         everything else, use WSL."
     )
 )]
-#![cfg(not(all(windows, any(feature = "sqlite-base", feature = "gateway"))))]
+#![cfg(not(all(windows, feature = "sqlite-base")))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
-#![warn(missing_docs, clippy::match_bool)]
+#![warn(clippy::match_bool)]
 #![cfg_attr(
-    not(feature = "postgres-base"),
+    not(feature = "internal"),
+    warn(missing_docs),
     allow(
         dead_code,
         unused_imports,
-        reason = "much of what the databases share is used only by Postgres"
+        reason = "the gateway and the program use the rest"
     )
 )]
 
@@ -69,47 +70,40 @@ mod error;
 mod fence;
 #[cfg(feature = "postgres-base")]
 mod fenced_pool;
-#[cfg(feature = "gateway")]
-#[allow(missing_docs, reason = "users of the library do not call it")]
-mod gateway;
 #[cfg(feature = "postgres-base")]
 mod guard;
-#[cfg(any(feature = "client-base", feature = "gateway"))]
+#[cfg(feature = "client-base")]
 mod http_api;
+#[cfg(feature = "internal")]
+#[doc(hidden)]
+pub mod internal;
 mod lease;
 mod lock;
 mod name;
-#[cfg(any(feature = "client-base", feature = "gateway"))]
+#[cfg(feature = "client-base")]
 mod overview;
 #[cfg(feature = "axum")]
-#[cfg_attr(
-    not(feature = "gateway"),
-    allow(dead_code, reason = "the gateway uses the rest")
-)]
 mod problem;
 #[cfg(any(feature = "axum", feature = "client-base"))]
 mod problem_details;
 mod retry;
 mod runtime;
 mod server_url;
-#[cfg(feature = "store")]
-mod store;
-#[cfg(any(feature = "client-base", feature = "store"))]
+#[cfg(feature = "client-base")]
 mod store_types;
 mod text;
 #[cfg(any(
     feature = "etcd",
     feature = "redis",
     feature = "zookeeper-tls",
-    feature = "client",
-    feature = "gateway"
+    feature = "client"
 ))]
 mod tls_provider;
 mod token;
 #[cfg(feature = "axum")]
 mod token_header;
 mod url_scheme;
-#[cfg(any(feature = "axum", feature = "store"))]
+#[cfg(feature = "axum")]
 mod violation;
 
 pub use background_release::wait_for_releases;
@@ -138,35 +132,9 @@ pub use lock::LockStatus;
 pub use name::{FenceName, NameError, RecordKey};
 pub use token::{Nonce, Token, TokenError};
 
-macro_rules! reexport_modules {
-    ($($(#[$feature:meta])? $module:ident)*) => {
-        $($(#[$feature])? pub mod $module { pub use crate::$module::*; })*
-    };
-}
-
-/// Modules for the program `fencegate`, its tests and its benchmarks. Any release may change them.
-#[doc(hidden)]
-pub mod internal {
-    reexport_modules! {
-        clock
-        #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))] connect
-        database
-        fence
-        #[cfg(feature = "gateway")] gateway
-        lease
-        lock
-        #[cfg(any(feature = "client-base", feature = "gateway"))] overview
-        retry
-        #[cfg(feature = "store")] store
-        text
-        #[cfg(any(feature = "client", feature = "gateway"))] tls_provider
-        token
-        url_scheme
-    }
-}
-
 /// The target of every span. A filter can select spans by it, independently of the log level.
-const SPAN_TARGET: &str = "fencegate::traces";
+#[doc(hidden)]
+pub const SPAN_TARGET: &str = "fencegate::traces";
 
 /// The pages with code in Rust are compiled with the documentation's examples.
 #[cfg(all(doctest, feature = "postgres-base"))]

@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-#[cfg(feature = "gateway")]
+#[cfg(feature = "internal")]
 use utoipa::ToSchema;
 
 use crate::{
@@ -35,7 +35,7 @@ pub const OTHER_DATABASE_ADVICE: &str =
 
 /// The servers, jobs, holders and recent troubles.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = TroubleList))]
+#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = TroubleList))]
 pub struct Overview {
     /// The client of this request. Absent if the gateway has no authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,7 +91,7 @@ pub struct Overview {
 
 /// An authenticated client of a gateway.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct ClientInfo {
     /// Its name.
     pub name: String,
@@ -101,7 +101,7 @@ pub struct ClientInfo {
 
 /// A write that a protected table has refused.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct TableRefusalInfo {
     /// When it was refused, as RFC 3339 in whole seconds.
     pub at: Option<String>,
@@ -119,7 +119,7 @@ pub struct TableRefusalInfo {
 
 /// A job, and whether it has run.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct JobInfo {
     /// Its fence.
     pub fence: String,
@@ -143,7 +143,7 @@ pub struct JobInfo {
 
 /// The newest trouble of a fence.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 pub struct TroubleInfo {
     /// The fence.
     pub fence: String,

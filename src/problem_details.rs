@@ -1,14 +1,14 @@
 //! The JSON body of an error response, from the gateway or from an application's own axum service.
 
 use serde::{Deserialize, Serialize};
-#[cfg(feature = "gateway")]
+#[cfg(feature = "internal")]
 use utoipa::ToSchema;
 
 use crate::error::LockHolder;
 
 /// Problem details, the JSON body of an error (RFC 9457).
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 #[non_exhaustive]
 pub struct ProblemDetails {
     /// The type: `urn:fencegate:problem:` and a name that never changes, such as `token-stale`. Later
@@ -82,7 +82,7 @@ pub struct ProblemDetails {
 
 /// The holder of a lock, as other clients may see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
 #[non_exhaustive]
 pub struct HolderInfo {
     /// The number of the holder's lock or token, if it has one.
@@ -112,8 +112,8 @@ impl From<&LockHolder> for HolderInfo {
 
 /// A failed line of a bulk write of records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct FailedLine {
     /// The 1-based number of the line.
     pub line: usize,

@@ -9,7 +9,7 @@ pub const FENCING_TOKEN: HeaderName = HeaderName::from_static("fencing-token");
 const FENCING_TOKEN_ALIAS: HeaderName = HeaderName::from_static("x-fencing-token");
 
 /// Returns the text of the header.
-pub(crate) fn read_text(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
+pub fn read_text(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let mut values = headers
         .get_all(FENCING_TOKEN)
         .iter()
@@ -33,7 +33,7 @@ pub(crate) fn read_text(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     Ok(Some(text))
 }
 
-pub(crate) fn required<T>(token: Option<T>) -> Result<T, ApiError> {
+pub fn required<T>(token: Option<T>) -> Result<T, ApiError> {
     token.ok_or_else(|| {
         ApiError::new(
             TOKEN_REQUIRED,

@@ -3,17 +3,15 @@
 use std::time::SystemTime;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-
-use fencegate::{
-    FenceName, RecordKey, client,
-    internal::{
-        gateway::{
-            conditions, path,
-            token::{self, FENCING_TOKEN, FencingToken},
-        },
-        store::{Condition, Version},
+use fencegate_gateway::{
+    http::{
+        conditions, path,
+        token::{self, FENCING_TOKEN, FencingToken},
     },
+    store::{Condition, Version},
 };
+
+use fencegate::{FenceName, RecordKey, client};
 
 use super::{is_number, is_token};
 

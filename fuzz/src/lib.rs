@@ -7,10 +7,8 @@
 mod addresses;
 mod headers;
 
-use fencegate::{
-    FenceName, RecordKey, Token, TokenError,
-    internal::{store::MergePatch, url_scheme},
-};
+use fencegate::{FenceName, RecordKey, Token, TokenError, internal::url_scheme};
+use fencegate_gateway::store::MergePatch;
 use serde_json::{Map, Value};
 
 pub use addresses::addresses;

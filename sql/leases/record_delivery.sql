@@ -1,5 +1,5 @@
 -- Records that a gateway is about to deliver the lease of this nonce, so that no earlier attempt of the same
--- request releases it. Returns false if it is too late for that. See src/gateway/job_delivery.rs.
+-- request releases it. Returns false if it is too late for that. See crates/gateway/src/http/job_delivery.rs.
 create or replace function fencegate.record_delivery(fence text, nonce uuid, attempt uuid) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set enable_seqscan = off

@@ -1,8 +1,6 @@
 //! Opening the database and the lock service that URLs name.
 
 mod locks_options;
-#[cfg(feature = "store")]
-mod with_store;
 
 use std::{
     ops::RangeInclusive,
@@ -11,8 +9,6 @@ use std::{
 };
 
 pub use self::locks_options::LocksOptions;
-#[cfg(feature = "store")]
-pub use self::with_store::{open, open_sources};
 pub use crate::server_url::UrlSource;
 use crate::{
     database::DatabaseError, error::Error, fence::Fences, lease::Locks, lock::LockService, text, url_scheme,
@@ -127,9 +123,11 @@ fn database_kind(url: &str) -> &str {
 }
 
 /// The connections to a database, which its fences and its store share.
-enum OpenDatabase {
+pub enum OpenDatabase {
+    /// The pool of a server.
     #[cfg(feature = "postgres-base")]
     Postgres(crate::database::postgres::PrimaryPool),
+    /// A file.
     #[cfg(feature = "sqlite-base")]
     Sqlite(crate::database::sqlite::SqliteFile),
 }
@@ -165,7 +163,7 @@ impl OpenDatabase {
 }
 
 /// Opens the database and the lock service. Returns their locks, and the database.
-async fn open_locks(
+pub async fn open_locks(
     store: &UrlSource,
     locks: Option<UrlSource>,
     connections: u32,

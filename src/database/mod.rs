@@ -12,7 +12,7 @@ pub use id::DatabaseId;
 #[cfg(feature = "postgres-base")]
 pub use postgres::schema;
 pub use queue_deadline::QueueDeadline;
-pub(crate) use sqlstate::SqlClass;
+pub use sqlstate::SqlClass;
 pub use sqlstate::SqlState;
 
 /// Why a request to the database has failed. [`Self::is_retryable`] tells whether a retry can help.

@@ -132,7 +132,7 @@ impl SqlState {
 
 /// The class of an SQLSTATE, which is its first two characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SqlClass {
+pub enum SqlClass {
     /// Poolers report a lost server with it.
     Connection,
     Data,
@@ -156,7 +156,7 @@ pub(crate) enum SqlClass {
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 impl SqlClass {
     /// Returns `None` if the error has no SQLSTATE. SQLite's codes are shorter.
-    pub(crate) fn of(error: &sqlx::Error) -> Option<Self> {
+    pub fn of(error: &sqlx::Error) -> Option<Self> {
         let code = error.as_database_error()?.code().filter(|code| code.len() == 5)?;
         Some(match code.get(..2)? {
             "08" => Self::Connection,
@@ -179,7 +179,7 @@ impl SqlClass {
 
     /// Returns whether the server or the connection has failed. A statement that was cancelled or has timed
     /// out counts too.
-    pub(crate) fn is_outage(self) -> bool {
+    pub fn is_outage(self) -> bool {
         matches!(
             self,
             Self::Connection | Self::InsufficientResources | Self::OperatorIntervention | Self::System
@@ -187,8 +187,7 @@ impl SqlClass {
     }
 
     /// Returns whether the cause is an outage, a lock or the transaction, and not the statement's values.
-    #[cfg(feature = "store")]
-    pub(crate) fn is_transient(self) -> bool {
+    pub fn is_transient(self) -> bool {
         self.is_outage()
             || matches!(
                 self,

@@ -152,7 +152,8 @@ impl Error {
     }
 
     /// Returns `true` for [`Error::LeaseLost`], after which a renewal is pointless.
-    pub(crate) fn is_lost(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_lost(&self) -> bool {
         matches!(self, Self::LeaseLost)
     }
 

@@ -51,7 +51,8 @@ impl RefusalReason {
         self.facts().name
     }
 
-    pub(crate) fn from_name(name: &str) -> Result<Self, DatabaseError> {
+    #[doc(hidden)]
+    pub fn from_name(name: &str) -> Result<Self, DatabaseError> {
         let reason = Self::ALL.into_iter().find(|reason| reason.as_str() == name);
         reason.ok_or_else(|| DatabaseError::Corrupt(format!("the reason {name}")))
     }

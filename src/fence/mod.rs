@@ -641,7 +641,7 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
 
 /// A table that was protected, and is not any more.
 #[derive(Debug, Clone, PartialEq, Serialize, serde::Deserialize)]
-#[cfg_attr(feature = "gateway", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "postgres-base", derive(sqlx::FromRow))]
 pub struct LostProtection {
     /// Its name, with its schema.
@@ -659,7 +659,7 @@ pub struct LostProtection {
 
 /// A table whose triggers check the tokens of its writers.
 #[derive(Debug, Clone, Serialize, serde::Deserialize)]
-#[cfg_attr(feature = "gateway", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "postgres-base", derive(sqlx::FromRow))]
 pub struct ProtectedTable {
     /// Its name, with its schema.

@@ -45,14 +45,14 @@ impl LeaseKind {
         if self.is_job() { Self::Plain } else { self }
     }
 
-    pub(crate) fn reservation(self) -> Option<Duration> {
+    pub fn reservation(self) -> Option<Duration> {
         match self {
             Self::Once(period) => Some(period),
             _ => None,
         }
     }
 
-    pub(crate) fn slots(self) -> Option<u32> {
+    pub fn slots(self) -> Option<u32> {
         match self {
             Self::Slot(limit) => Some(limit),
             _ => None,

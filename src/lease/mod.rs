@@ -39,7 +39,6 @@ use std::{
 use tokio::{runtime::Handle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-pub use force_release::ForcedRelease;
 pub use group::LeaseGroup;
 pub use jobs::{Run, RunOptions, Skip, SkipReason};
 pub use kind::LeaseKind;

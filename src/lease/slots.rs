@@ -35,8 +35,8 @@ impl FenceName {
     }
 
     /// Returns whether this is the name of a semaphore's slot.
-    #[cfg(feature = "gateway")]
-    pub(crate) fn is_slot(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_slot(&self) -> bool {
         self.as_str().rsplit_once(".slot-").is_some_and(|(name, number)| {
             let is_in_range = number.parse().is_ok_and(|number: u32| number <= MAX_SLOTS);
             !name.is_empty() && is_in_range && !number.starts_with(['0', '+'])

@@ -13,7 +13,7 @@ impl RequestTimeout {
     /// For a caller without a time limit of its own, such as a cleanup in the background.
     pub const DEFAULT: Self = Self(None);
 
-    pub(crate) fn new(limit: Duration) -> Self {
+    pub fn new(limit: Duration) -> Self {
         Self(Some(limit))
     }
 

@@ -145,7 +145,7 @@ impl From<DatabaseError> for ApiError {
 impl ApiError {
     /// Converts the error of an acquisition, a renewal or a release. The client may retry these requests even
     /// if they have succeeded.
-    pub(crate) fn of_lease(error: Error) -> Self {
+    pub fn of_lease(error: Error) -> Self {
         match error {
             // The lock service may have done its part.
             Error::Database(error @ (DatabaseError::OutcomeUnknown(_) | DatabaseError::Unavailable(_))) => {

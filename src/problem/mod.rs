@@ -5,9 +5,7 @@
 
 mod conversions;
 mod response;
-#[cfg(feature = "gateway")]
-mod store_errors;
-pub(crate) mod types;
+pub mod types;
 
 use std::{fmt, time::Duration};
 
@@ -17,11 +15,11 @@ use crate::{
     database::SqlState, error::LockHolder, fence::MisplacedToken, lease::SkipReason, name::FenceName,
     problem_details::FailedLine, violation::Violation,
 };
-pub(crate) use types::ProblemType;
+pub use types::ProblemType;
 
 /// The advice for a write that may still commit. A read alone does not show the outcome, because the commit
 /// can follow it.
-pub(crate) const PENDING_WRITE_ADVICE: &str = "if the request had an Idempotency-Key, repeat it with the \
+pub const PENDING_WRITE_ADVICE: &str = "if the request had an Idempotency-Key, repeat it with the \
     same key. Otherwise release the lease and acquire a new one, and only then read whether the write \
     has happened";
 
@@ -60,7 +58,7 @@ struct ErrorParts {
 }
 
 impl ApiError {
-    pub(crate) fn new(problem: ProblemType, detail: impl Into<String>) -> Self {
+    pub fn new(problem: ProblemType, detail: impl Into<String>) -> Self {
         Self(Box::new(ErrorParts {
             problem,
             detail: detail.into(),
@@ -84,7 +82,7 @@ impl ApiError {
     }
 
     /// An error inside the gateway. The client sees the request id only.
-    pub(crate) fn internal(cause: impl fmt::Display) -> Self {
+    pub fn internal(cause: impl fmt::Display) -> Self {
         Self::new(
             types::INTERNAL,
             "the gateway's log has the cause, under the request id",
@@ -93,25 +91,25 @@ impl ApiError {
     }
 
     /// Adds a cause, which only the log shows.
-    pub(crate) fn cause(mut self, cause: impl fmt::Display) -> Self {
+    pub fn cause(mut self, cause: impl fmt::Display) -> Self {
         self.0.cause = Some(cause.to_string());
         self
     }
 
     /// Says that a write with an unknown outcome cannot commit any more.
-    fn over(mut self) -> Self {
+    pub fn over(mut self) -> Self {
         self.0.is_over = true;
         self
     }
 
     /// Names the fence that the error is about. The default is the fence in the path.
-    pub(crate) fn fence(mut self, fence: &FenceName) -> Self {
+    pub fn fence(mut self, fence: &FenceName) -> Self {
         self.0.fence = Some(fence.to_string());
         self
     }
 
     /// Replaces the detail if the token belongs to another fence.
-    pub(crate) fn misplaced(mut self, token: Option<MisplacedToken>) -> Self {
+    pub fn misplaced(mut self, token: Option<MisplacedToken>) -> Self {
         if let Some(token) = token {
             self.0.detail = token.to_string();
         }
@@ -120,7 +118,7 @@ impl ApiError {
 
     /// Moves the refusal of a protected table from the detail to the log. The request's own tokens were
     /// admitted, so that message names the fence of another row, which may be another tenant's.
-    pub(crate) fn hide_other_fence(mut self) -> Self {
+    pub fn hide_other_fence(mut self) -> Self {
         const REPLACEMENT: &str = "a cascade, a trigger or a function wrote to a protected table under \
             another fence, which the gateway's log names";
         let parts = &mut *self.0;
@@ -133,50 +131,62 @@ impl ApiError {
     }
 
     /// Adds sentences to the detail.
-    pub(crate) fn append(mut self, text: &str) -> Self {
+    pub fn append(mut self, text: &str) -> Self {
         self.0.detail = format!("{}. {text}", self.0.detail);
         self
     }
 
     /// Sets the pause in `Retry-After`, which only retryable problems have. It is clamped to 1 to 10 seconds.
-    pub(crate) fn retry_after(mut self, pause: Duration) -> Self {
+    pub fn retry_after(mut self, pause: Duration) -> Self {
         self.0.retry_after = Some(pause);
         self
     }
 
     /// Sets the one extra header of the response.
-    pub(crate) fn header(mut self, name: HeaderName, value: &'static str) -> Self {
+    pub fn header(mut self, name: HeaderName, value: &'static str) -> Self {
         self.0.header = Some((name, value));
         self
     }
 
     /// Names the operation of a transaction that the error is about.
-    pub(crate) fn operation(mut self, index: usize) -> Self {
+    pub fn operation(mut self, index: usize) -> Self {
         self.0.detail = format!("operation {index}: {}", self.0.detail);
         self
     }
 
     /// Names the line of a bulk write that the error is about.
-    pub(crate) fn line(mut self, number: usize) -> Self {
+    pub fn line(mut self, number: usize) -> Self {
         self.0.detail = format!("line {number}: {}", self.0.detail);
         self.0.line = Some(number);
         self
     }
 
     /// Names the element of a JSON array that the error is about, from 1.
-    pub(crate) fn element(mut self, number: usize) -> Self {
+    pub fn element(mut self, number: usize) -> Self {
         self.0.detail = format!("element {number}: {}", self.0.detail);
         self.0.line = Some(number);
         self
     }
 
+    /// Names the row of a bulk write that the error is about.
+    pub fn in_row(mut self, index: usize) -> Self {
+        self.0.row_index = Some(index);
+        self
+    }
+
+    /// Adds the column, the constraint and the SQLSTATE of an error about a row.
+    pub fn violation(mut self, violation: Violation) -> Self {
+        self.0.violation = violation;
+        self
+    }
+
     /// The index of the row of a bulk write that the error is about.
-    pub(crate) fn row_index(&self) -> Option<usize> {
+    pub fn row_index(&self) -> Option<usize> {
         self.0.row_index
     }
 
     /// The error of a statement that was cancelled at the limit that this flag sets.
-    pub(crate) fn timed_out(flag: &str) -> Self {
+    pub fn timed_out(flag: &str) -> Self {
         let detail = format!(
             "the statement did not finish within the gateway's {flag}, and nothing was changed: make it faster, \
              or raise that limit"
@@ -185,7 +195,7 @@ impl ApiError {
     }
 
     /// Adds what a bulk write of records had done when the error ended it.
-    pub(crate) fn interrupted(mut self, written: usize, failed: Vec<FailedLine>, last_line: usize) -> Self {
+    pub fn interrupted(mut self, written: usize, failed: Vec<FailedLine>, last_line: usize) -> Self {
         let progress = match last_line {
             0 => "No line was executed".into(),
             _ => format!(
@@ -203,25 +213,25 @@ impl ApiError {
         self
     }
 
-    pub(crate) fn detail(&self) -> &str {
+    pub fn detail(&self) -> &str {
         &self.0.detail
     }
 
-    pub(crate) fn problem(&self) -> &ProblemType {
+    pub fn problem(&self) -> &ProblemType {
         &self.0.problem
     }
 
-    pub(crate) fn log_cause(&self) -> Option<&str> {
+    pub fn log_cause(&self) -> Option<&str> {
         self.0.cause.as_deref()
     }
 
     /// Number of the refused token.
-    pub(crate) fn presented(&self) -> Option<i64> {
+    pub fn presented(&self) -> Option<i64> {
         self.0.presented
     }
 
     /// Number of the current token.
-    pub(crate) fn current(&self) -> Option<i64> {
+    pub fn current(&self) -> Option<i64> {
         self.0.current
     }
 }

@@ -11,12 +11,7 @@ use crate::problem_details::{HolderInfo, ProblemDetails};
 impl ApiError {
     /// Renders the response. `fence` is the fence in the path, and `headers` are those that the response
     /// already has.
-    pub(crate) fn render(
-        &self,
-        fence: Option<&str>,
-        request_id: Option<&str>,
-        headers: HeaderMap,
-    ) -> Response {
+    pub fn render(&self, fence: Option<&str>, request_id: Option<&str>, headers: HeaderMap) -> Response {
         let (parts, problem) = (&self.0, &self.0.problem);
         let details = ProblemDetails {
             problem_type: format!("urn:fencegate:problem:{}", problem.name),

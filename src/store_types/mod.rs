@@ -96,8 +96,8 @@ impl Condition {
 /// The numbers of rows that a bulk write has inserted and updated. Duplicates that were ignored count as
 /// neither.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct WrittenRows {
     /// The number of new rows.
     pub inserted: usize,

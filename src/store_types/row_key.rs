@@ -27,7 +27,7 @@ const ENCODED_IN_VALUES: &AsciiSet = &NON_ALPHANUMERIC
 /// assert_eq!("7/a%2Fb".parse(), Ok(key));
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RowKey(pub(crate) Vec<String>);
+pub struct RowKey(#[doc(hidden)] pub Vec<String>);
 
 impl RowKey {
     /// Creates a key from the value of its first column. For a composite key, add the other columns with

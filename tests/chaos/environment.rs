@@ -172,10 +172,9 @@ impl Deployment {
                 .map(|proxy| proxy.addr().to_string())
                 .collect(),
         );
-        let (direct_locks, records) =
-            fencegate::internal::connect::open(&direct_store_url, Some(&direct_locks_url))
-                .await
-                .unwrap();
+        let (direct_locks, records) = fencegate_gateway::open(&direct_store_url, Some(&direct_locks_url))
+            .await
+            .unwrap();
         records.migrate().await.unwrap();
         let direct_pool = PgPool::connect(&direct_store_url).await.unwrap();
         direct_pool.execute(AUDIT_SCHEMA).await.unwrap();

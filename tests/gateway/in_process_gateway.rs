@@ -2,13 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fencegate::{
-    Locks,
-    internal::{
-        connect, gateway,
-        gateway::{Config, ServeError},
-        store::Store,
-    },
+use fencegate::Locks;
+use fencegate_gateway::{
+    http::{self as gateway, Config, ServeError},
+    store::Store,
 };
 use tempfile::TempDir;
 use testkit::{Etcd, Postgres, Proxy, ZooKeeper, eventually::CONDITION_TIMEOUT, gateway::HttpClient};
@@ -167,7 +164,7 @@ impl InProcessGateway {
     }
 
     pub async fn start_at(listener: TcpListener, store: &str, locks: Option<&str>, config: Config) -> Self {
-        let (locks, store) = connect::open(store, locks).await.unwrap();
+        let (locks, store) = fencegate_gateway::open(store, locks).await.unwrap();
         if store.check().await.is_err() {
             let _ = store.migrate().await;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::{AcquireOptions, FenceName, Lease, Locks, internal::connect};
+use fencegate::{AcquireOptions, FenceName, Lease, Locks};
 use futures::future::{join_all, select_all};
 use tempfile::TempDir;
 use testkit::{Etcd, Proxy, Redis, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, folder};
@@ -22,7 +22,7 @@ impl Network {
         let url = format!("{scheme}://{}", addresses.join(","));
         let folder = folder("slow-servers");
         let store = format!("sqlite:{}", folder.path().join("fences.db").display());
-        let (locks, store) = connect::open(&store, Some(&url)).await.unwrap();
+        let (locks, store) = fencegate_gateway::open(&store, Some(&url)).await.unwrap();
         store.migrate().await.unwrap();
         Self {
             locks,

@@ -16,8 +16,10 @@ use fencegate::{
         lease::{LeaseGrant, LeaseKind, LeaseProvider},
         lock::{RequestTimeout, Term},
         overview::{Overview, check_lock_service, describe_servers},
-        store::{Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write},
     },
+};
+use fencegate_gateway::store::{
+    Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write,
 };
 use futures::{StreamExt, TryFutureExt, TryStreamExt, future::ready};
 

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use fencegate::{DatabaseError, Error, client::ClientError, internal::store::StoreError};
+use fencegate::{DatabaseError, Error, client::ClientError};
+use fencegate_gateway::store::StoreError;
 
 /// Exit statuses, except for 0, those of the command of `run`, and 2 for an invalid command line. Some are
 /// those of `sysexits.h`.

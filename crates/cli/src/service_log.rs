@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use fencegate::internal::gateway::count_dropped_log_line;
+use fencegate_gateway::http::count_dropped_log_line;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::retry_on_intr,

@@ -2,13 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fencegate::{
-    AcquireOptions, FenceName, Locks, RefusalReason, Token,
-    internal::{
-        connect,
-        store::{Change, Condition, Store, StoreError, Value, Write, WriteResult},
-    },
-};
+use fencegate::{AcquireOptions, FenceName, Locks, RefusalReason, Token};
+use fencegate_gateway::store::{Change, Condition, Store, StoreError, Value, Write, WriteResult};
 use tempfile::TempDir;
 
 /// A database and a lock service.
@@ -89,7 +84,7 @@ impl Backend {
 
     /// Leaves the schema as it is.
     pub async fn open(url: &str, locks: Option<&str>, ttl: Duration) -> Self {
-        let (locks, store) = connect::open(url, locks).await.unwrap();
+        let (locks, store) = fencegate_gateway::open(url, locks).await.unwrap();
         Self {
             locks,
             store,

@@ -22,7 +22,7 @@ const FIRST_STATEMENT: &str = "set local client_min_messages to warning";
 
 /// What became of a commit.
 #[derive(Debug)]
-pub(crate) enum CommitOutcome {
+pub enum CommitOutcome {
     /// The transaction is committed, as durably as the server is configured to. Contains the rows of the
     /// statements that were sent with the commit.
     Committed(Vec<PgRow>),
@@ -86,11 +86,7 @@ impl CommitOutcome {
 ///
 /// # Cancel safety
 /// The statement may or may not be committed.
-#[cfg(feature = "store")]
-pub(crate) async fn autocommit(
-    connection: &mut PgConnection,
-    statement: super::PgQuery<'_>,
-) -> CommitOutcome {
+pub async fn autocommit(connection: &mut PgConnection, statement: super::PgQuery<'_>) -> CommitOutcome {
     let mut rows = Vec::new();
     let sent = replicated(async {
         let mut results = statement.fetch(connection);
@@ -120,7 +116,7 @@ pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]
 /// Like [`send`], and runs the statement `cleanup` in a transaction that follows at once, in the same round
 /// trip. Its failure does not change the outcome, and leaves that transaction open. Also returns whether
 /// everything after the commit has succeeded.
-pub(crate) async fn send_and_clean_up(
+pub async fn send_and_clean_up(
     connection: &mut PgConnection,
     last_statements: &[&str],
     cleanup: Option<&str>,
@@ -169,9 +165,7 @@ pub async fn commit(mut transaction: Transaction<'_, Postgres>) -> Result<(), Da
 }
 
 /// Like [`commit`], but returns [`DatabaseError::OutcomeUnknown`] after [`STATEMENT_TIMEOUT`].
-pub(crate) async fn commit_within_deadline(
-    transaction: Transaction<'_, Postgres>,
-) -> Result<(), DatabaseError> {
+pub async fn commit_within_deadline(transaction: Transaction<'_, Postgres>) -> Result<(), DatabaseError> {
     let committed = tokio::time::timeout(STATEMENT_TIMEOUT, commit(transaction)).await;
     let late = "the database did not answer the commit in time";
     committed.unwrap_or_else(|_| Err(DatabaseError::OutcomeUnknown(late.into())))

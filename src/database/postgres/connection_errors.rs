@@ -8,7 +8,7 @@ use crate::database::{SqlClass, SqlState};
 const FOREIGN_SERVER_FILES: [&str; 2] = ["connection.c", "dblink.c"];
 
 /// Returns whether the error is about a foreign server of the user's, and not about this session.
-pub(crate) fn is_from_foreign_server(error: &sqlx::Error) -> bool {
+pub fn is_from_foreign_server(error: &sqlx::Error) -> bool {
     of_postgres(error).is_some_and(|error| {
         error.severity() == PgSeverity::Error
             && error
@@ -29,7 +29,7 @@ pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
 }
 
 /// Returns whether the server refused a statement because it is a standby or read-only. Nothing was written.
-pub(crate) fn is_from_read_only_server(error: &sqlx::Error) -> bool {
+pub fn is_from_read_only_server(error: &sqlx::Error) -> bool {
     match SqlState::of(error) {
         _ if is_from_foreign_server(error) => false,
         Some(SqlState::ReadOnlyTransaction) => true,
@@ -46,7 +46,7 @@ pub(crate) fn is_from_read_only_server(error: &sqlx::Error) -> bool {
 }
 
 /// Returns whether a connection can be used after this error.
-pub(crate) fn is_usable_after(error: &sqlx::Error) -> bool {
+pub fn is_usable_after(error: &sqlx::Error) -> bool {
     of_postgres(error).map(PgDatabaseError::severity) == Some(PgSeverity::Error) && !is_dead_connection(error)
 }
 

@@ -28,32 +28,27 @@ mod statements;
 mod timeouts;
 
 pub use self::{
-    commit::commit,
+    commit::{CommitOutcome, autocommit, commit, commit_within_deadline, send_and_clean_up},
+    connection_errors::{is_from_foreign_server, is_from_read_only_server, is_usable_after},
     name_patterns::{LOCAL_NAME_PATTERN, SQL_NAME_PATTERN},
+    pg_session::PgSession,
+    pool_shares::PoolShares,
     primary_pool::{PoolSize, PrimaryPool, connect},
-    statements::{acquire, begin, begin_without_standby_check, connection_limit, rows, run_alone},
+    sqlx_gaps::time_types::Timestamp,
+    statements::{
+        acquire, begin, begin_statement, begin_with, begin_without_standby_check, column, connection_limit,
+        one, optional, rows, run_alone,
+    },
+    timeouts::{STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
 };
 pub(crate) use self::{
-    commit::commit_within_deadline,
-    connection_errors::{is_dead_connection, is_from_read_only_server, is_usable_after},
-    pg_session::PgSession,
+    connection_errors::is_dead_connection,
     primary_pool::connect_with,
     revision::require_revision,
-    sqlx_gaps::{
-        replication_warning::replicated,
-        time_types::{Timestamp, whole_microseconds},
-    },
-    statements::{begin_with, column, one, optional},
+    sqlx_gaps::{replication_warning::replicated, time_types::whole_microseconds},
     timeouts::POOL_MAX_IDLE_WITHOUT_PING,
-};
-#[cfg(feature = "store")]
-pub(crate) use self::{
-    connection_errors::is_from_foreign_server,
-    pool_shares::PoolShares,
-    statements::begin_statement,
-    timeouts::{STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
 };
 pub(super) use self::{pooler::MIXED_UP_STATEMENTS, sqlx_gaps::encryption_fallback::with_remedy};
 
 /// A statement with its arguments.
-pub(crate) type PgQuery<'q> = sqlx::query::Query<'q, sqlx::Postgres, sqlx::postgres::PgArguments>;
+pub type PgQuery<'q> = sqlx::query::Query<'q, sqlx::Postgres, sqlx::postgres::PgArguments>;

@@ -99,7 +99,7 @@ pub async fn begin_without_standby_check(
 
 /// Returns the `begin` statement, followed by `deallocate all` if the pooler forgets statements. Such a
 /// pooler may give the transaction a session that still has other clients' prepared statements.
-pub(crate) fn begin_statement(pool: &PrimaryPool, begin: &str) -> SqlStr {
+pub fn begin_statement(pool: &PrimaryPool, begin: &str) -> SqlStr {
     let suffix = if pool.forgets_statements() {
         FORGET_STATEMENTS
     } else {
@@ -112,7 +112,7 @@ pub(crate) fn begin_statement(pool: &PrimaryPool, begin: &str) -> SqlStr {
 ///
 /// # Cancel safety
 /// If you drop the future, the transaction is rolled back in the background.
-pub(crate) async fn begin_with(
+pub async fn begin_with(
     pool: &PrimaryPool,
     statement: &str,
 ) -> Result<Transaction<'static, Postgres>, DatabaseError> {
@@ -121,7 +121,7 @@ pub(crate) async fn begin_with(
 }
 
 /// Returns one value of each item, as the argument of a statement that takes arrays.
-pub(crate) fn column<'a, I, T>(items: &'a [I], value: impl Fn(&'a I) -> T) -> Vec<T> {
+pub fn column<'a, I, T>(items: &'a [I], value: impl Fn(&'a I) -> T) -> Vec<T> {
     items.iter().map(value).collect()
 }
 
@@ -174,7 +174,7 @@ pub async fn rows<'q>(
 }
 
 /// Runs a query that returns at most one row.
-pub(crate) async fn optional<'q>(
+pub async fn optional<'q>(
     pool: &PrimaryPool,
     statement: impl Fn() -> PgQuery<'q>,
 ) -> Result<Option<PgRow>, DatabaseError> {
@@ -182,7 +182,7 @@ pub(crate) async fn optional<'q>(
 }
 
 /// Runs a query that returns one row.
-pub(crate) async fn one<'q>(
+pub async fn one<'q>(
     pool: &PrimaryPool,
     statement: impl Fn() -> PgQuery<'q>,
 ) -> Result<PgRow, DatabaseError> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// How long the client waits for a short statement or commit of fencegate's, such as a lease's. This is not
 /// the server's `statement_timeout`, and does not limit a migration or statements on the user's tables.
-pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
+pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a ping may take: it waits for no lock and no disk.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -16,8 +16,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const POOL_MAX_IDLE_WITHOUT_PING: Duration = Duration::from_secs(1);
 
 /// The same for the store's sessions: if a write is sent on a dead connection, its outcome is unknown.
-#[cfg(feature = "store")]
-pub(crate) const WRITE_MAX_IDLE_WITHOUT_PING: Duration = Duration::from_millis(10);
+pub const WRITE_MAX_IDLE_WITHOUT_PING: Duration = Duration::from_millis(10);
 
 /// Fails with an I/O error if the future takes longer than `STATEMENT_TIMEOUT`. Its connection cannot be
 /// used any more.
@@ -27,7 +26,7 @@ pub(super) async fn within_deadline<T>(
     within(STATEMENT_TIMEOUT, future).await
 }
 
-pub(crate) async fn within<T>(
+pub async fn within<T>(
     timeout: Duration,
     future: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, sqlx::Error> {

@@ -126,7 +126,8 @@ impl SqliteFile {
 
     /// Returns the server run, which identifies this boot of the machine and this file. A file that was
     /// restored from a copy has a different one.
-    pub(crate) fn server_run(&self) -> &str {
+    #[doc(hidden)]
+    pub fn server_run(&self) -> &str {
         &self.run
     }
 

@@ -703,13 +703,13 @@ fn select_fences(condition: &str) -> String {
     )
 }
 
-pub(crate) fn refusal_query<'q>(fence: &'q FenceName, token: &'q TokenDigest) -> database::PgQuery<'q> {
+pub fn refusal_query<'q>(fence: &'q FenceName, token: &'q TokenDigest) -> database::PgQuery<'q> {
     let query = sqlx::query("select reason, current from fencegate.refusal($1, $2)").persistent(false);
     query.bind(fence.as_str()).bind(&token.hash[..])
 }
 
 /// Returns the refusal of a token, or `None` if it may write.
-pub(crate) fn refusal(fence: &FenceName, token: &TokenDigest, row: &PgRow) -> Result<Option<Error>, Error> {
+pub fn refusal(fence: &FenceName, token: &TokenDigest, row: &PgRow) -> Result<Option<Error>, Error> {
     let (Some(reason), current) = FromRow::from_row(row)? else {
         return Ok(None);
     };

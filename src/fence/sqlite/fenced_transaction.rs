@@ -15,7 +15,7 @@ use crate::{
 ///
 /// # Errors
 /// Returns [`Error::Refused`] if the token may not write. The caller must then roll back.
-pub(crate) async fn enter(
+pub async fn enter(
     connection: &mut SqliteConnection,
     run: &str,
     fence: &FenceName,

@@ -124,7 +124,7 @@ pub(super) async fn succeed(
 
 /// Stores the success of a run in a transaction that has entered its fence. Returns `false` if the lease is
 /// no scheduled run. After [`Error::AlreadyCompleted`], the transaction cannot commit.
-pub(crate) async fn complete(
+pub async fn complete(
     transaction: &mut SqliteTransaction,
     fence: &FenceName,
     token: &TokenDigest,

@@ -18,13 +18,14 @@ use crate::{
 pub struct Skip {
     pub(crate) reason: SkipReason,
     pub(crate) detail: String,
-    pub(crate) holder: Option<Box<LockHolder>>,
+    #[doc(hidden)]
+    pub holder: Option<Box<LockHolder>>,
     pub(crate) is_blocked: bool,
 }
 
 /// The reason why a run of a job was skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "gateway", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum SkipReason {

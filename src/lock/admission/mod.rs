@@ -77,7 +77,6 @@ impl Admission {
     }
 
     /// Returns the number of acquisitions that wait for a turn.
-    #[cfg(any(feature = "gateway", test))]
     pub(crate) fn queue_length(&self) -> usize {
         self.load().waiting
     }

@@ -3,8 +3,8 @@
 use fencegate::{
     FenceName, Nonce, RecordKey,
     client::{Client as GatewayClient, ClientError, TransactionRequest, WriteOptions},
-    internal::store::{Condition, Value},
 };
+use fencegate_gateway::store::{Condition, Value};
 use futures::FutureExt;
 
 use super::{

@@ -8,9 +8,8 @@ use std::{
     time::Duration,
 };
 
-use fencegate::{
-    AcquireOptions, DatabaseError, Error, FencedTransaction, Isolation, Nonce, internal::store::StoreError,
-};
+use fencegate::{AcquireOptions, DatabaseError, Error, FencedTransaction, Isolation, Nonce};
+use fencegate_gateway::store::StoreError;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::Executor;
 use testkit::{Backend, Postgres, Session, backend::name, eventually, eventually::CONDITION_TIMEOUT};

@@ -10,9 +10,9 @@ use fencegate::{
             postgres::{PoolSize, PrimaryPool, connect},
         },
         fence::postgres::PostgresFences,
-        store::{Store, postgres::PostgresStore},
     },
 };
+use fencegate_gateway::store::{Store, postgres::PostgresStore};
 use futures::future::{BoxFuture, join_all};
 use sqlx::{Connection, PgPool};
 use testkit::{

@@ -3,10 +3,10 @@
 use std::{fmt::Debug, time::Duration};
 
 use fencegate::{
-    DatabaseError, Error, FencedTransaction, GuardedPool, Token,
-    internal::{connect, database::schema::REVISION, store::StoreError},
+    DatabaseError, Error, FencedTransaction, GuardedPool, Token, internal::database::schema::REVISION,
     migrate,
 };
+use fencegate_gateway::store::StoreError;
 use sqlx::{Executor, PgPool};
 use testkit::{
     Backend, Postgres, Session,
@@ -135,7 +135,7 @@ async fn missing_right_is_named_and_does_not_waive_the_check() {
     let (server, mut session) = V0_1_14.restore().await;
     session.must("create role worker login").await;
     let url = server.url().replace("postgres@", "worker@");
-    let (locks, _) = connect::open(&url, None).await.unwrap();
+    let (locks, _) = fencegate_gateway::open(&url, None).await.unwrap();
     let error = locks.acquire("f", TTL).await.unwrap_err();
     assert!(
         matches!(error, Error::Database(DatabaseError::NotPermitted(_))),

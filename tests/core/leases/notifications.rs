@@ -5,11 +5,11 @@ use std::time::Duration;
 use fencegate::{
     Locks, Nonce, connect,
     internal::{
-        connect::open_sources,
         database::QueueDeadline,
         fence::{AcquireRequest, Acquisition},
     },
 };
+use fencegate_gateway::open_sources;
 use futures::StreamExt;
 use testkit::{Backend, PgBouncer, Session, backend::name, eventually::in_time};
 

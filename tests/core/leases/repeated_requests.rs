@@ -112,9 +112,7 @@ async fn assert_retries_get_their_leases(mut backend: Backend, service: Option<&
         granted.push(grant.await.unwrap().unwrap());
     }
     restart(&mut backend).await;
-    let (other, _) = fencegate::internal::connect::open(&backend.url, service)
-        .await
-        .unwrap();
+    let (other, _) = fencegate_gateway::open(&backend.url, service).await.unwrap();
     for ((fence, kind), first) in kinds().into_iter().zip(granted) {
         let fence = name(fence);
         for locks in [&backend.locks, &other, &backend.locks] {
@@ -205,7 +203,7 @@ mod etcd {
         let own = waiting();
         let first = backend.locks.acquire_grant(&fence, own.clone()).await.unwrap();
         restart(&mut backend).await;
-        let other = fencegate::internal::connect::open(&backend.url, Some(&url));
+        let other = fencegate_gateway::open(&backend.url, Some(&url));
         let (other, _) = other.await.unwrap();
         let retry = async || {
             let grant = timeout(CONDITION_TIMEOUT, other.acquire_grant(&fence, own.clone()));

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use fencegate::internal::{
-    database::postgres::{PoolSize, PrimaryPool, begin, connect},
-    store::{Store, postgres::PostgresStore},
-};
+use fencegate::internal::database::postgres::{PoolSize, PrimaryPool, begin, connect};
+use fencegate_gateway::store::{Store, postgres::PostgresStore};
 use testkit::{
     Backend, Proxy, Session, backend::put, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,
 };

@@ -12,10 +12,8 @@ mod postgres;
 
 use std::{collections::HashSet, time::Duration};
 
-use fencegate::{
-    AcquireOptions, Error, Token,
-    internal::{database::QueueDeadline, store::Version},
-};
+use fencegate::{AcquireOptions, Error, Token, internal::database::QueueDeadline};
+use fencegate_gateway::store::Version;
 use testkit::{Backend, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 
 /// Whether the second client still has its lease in step 4.

@@ -1,6 +1,6 @@
 //! JSON merge patches of stored values.
 
-use fencegate::internal::store::{MergeError, MergePatch};
+use fencegate_gateway::store::{MergeError, MergePatch};
 
 fn merged(stored: &str, patch: &str) -> String {
     let patch = MergePatch::new(patch.as_bytes(), 1000).unwrap();

@@ -1,8 +1,8 @@
 //! The effect of a transaction on its records: versions, and conditions between operations.
 
-use fencegate::internal::store::{
-    Change, Condition, Operation, RecordOperation, StoreError, Transaction, Value, Version, WriteResult,
-    transaction::RecordState,
+use fencegate_gateway::store::{
+    Change, Condition, Operation, RecordOperation, RecordState, StoreError, Transaction, Value, Version,
+    WriteResult,
 };
 
 fn operation(change: Change, condition: Condition) -> Operation {

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use fencegate::{
-    Token,
-    internal::store::{Change, Condition, StoreError, Write},
-};
+use fencegate::Token;
+use fencegate_gateway::store::{Change, Condition, StoreError, Write};
 use testkit::{
     Backend,
     backend::{name, put},

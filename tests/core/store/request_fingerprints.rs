@@ -1,9 +1,7 @@
 //! Fingerprints, which tell a repeated request from another one with the same idempotency key.
 
-use fencegate::{
-    Token,
-    internal::store::{Change, Condition, Operation, RecordOperation, Transaction, Value, Version},
-};
+use fencegate::Token;
+use fencegate_gateway::store::{Change, Condition, Operation, RecordOperation, Transaction, Value, Version};
 
 fn put(key: &str, text: &str, condition: Condition) -> Transaction {
     let value = Value {

@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use fencegate::{
-    DatabaseError,
-    internal::{
-        database::postgres,
-        store::{Change, MergePatch, Store, StoreError, Write, WriteResult, postgres::PostgresStore},
-    },
+use fencegate::{DatabaseError, internal::database::postgres};
+use fencegate_gateway::store::{
+    Change, MergePatch, Store, StoreError, Write, WriteResult, postgres::PostgresStore,
 };
 use futures::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use serde_json::json;
 use testkit::{Proxy, eventually, eventually::CONDITION_TIMEOUT};

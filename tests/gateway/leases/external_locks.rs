@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use fencegate::internal::connect;
 use futures::future::join_all;
 use serde_json::json;
 use testkit::{
@@ -196,7 +195,7 @@ async fn holder_ends_its_turn_with_its_number(backend: GatewayBackend) {
     assert_eq!(client.text("a", "k").await.as_deref(), Some("last"));
 
     // The database grants the next lease, and a repeated release leaves that alone.
-    let (locks, _) = connect::open(&backend.store, None).await.unwrap();
+    let (locks, _) = fencegate_gateway::open(&backend.store, None).await.unwrap();
     let next = locks.try_acquire("a", CONDITION_TIMEOUT).await.unwrap();
     client.release("a", &number).await.expect(204);
     next.renew().await.unwrap();

@@ -1,6 +1,6 @@
 //! The token of one fence in a request for another.
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use serde_json::json;
 use testkit::{
     eventually,

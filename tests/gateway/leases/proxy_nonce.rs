@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use serde_json::{Value, json};
 use testkit::{Proxy, Session, eventually, eventually::CONDITION_TIMEOUT};
 

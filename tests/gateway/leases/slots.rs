@@ -1,6 +1,7 @@
 //! `limit`: at most so many holders, each with a slot that is an ordinary fence.
 
-use fencegate::{AcquireOptions, Nonce, client::Client, internal::gateway::Config};
+use fencegate::{AcquireOptions, Nonce, client::Client};
+use fencegate_gateway::http::Config;
 use serde_json::json;
 use testkit::gateway::ClientsFile;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::internal::{connect, gateway::Config};
+use fencegate_gateway::http::Config;
 use serde_json::json;
 use testkit::{
     Backend, Session, eventually,
@@ -53,7 +53,7 @@ async fn each_change_is_reported_within_a_minute_and_logged_once() {
     let count = |text| std::fs::read_to_string(&log).unwrap().matches(text).count();
 
     let url = backend.url.replace("postgres@", "gateway@");
-    let (locks, store) = connect::open(&url, None).await.unwrap();
+    let (locks, store) = fencegate_gateway::open(&url, None).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = InProcessGateway::serve(listener, locks, store, Config::default());
     let client = gateway.client();

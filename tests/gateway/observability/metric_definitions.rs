@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fencegate::internal::gateway::{METRICS, Metric, MetricKind};
+use fencegate_gateway::http::{METRICS, Metric, MetricKind};
 use regex::Regex;
 
 #[test]

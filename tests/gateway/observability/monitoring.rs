@@ -5,7 +5,7 @@ use std::{
     process::Command,
 };
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -4,10 +4,7 @@ use std::time::Instant;
 
 use fencegate::{
     RefusalReason,
-    internal::{
-        connect,
-        fence::rejections::{Rejection, RejectionSource},
-    },
+    internal::fence::rejections::{Rejection, RejectionSource},
 };
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -137,7 +134,7 @@ async fn many_refusals_are_stored_as_few(backend: GatewayBackend) {
 
 async fn pages_are_complete_while_rejections_are_stored(backend: GatewayBackend) {
     let client = backend.client().await;
-    let (locks, _) = connect::open(&backend.store, None).await.unwrap();
+    let (locks, _) = fencegate_gateway::open(&backend.store, None).await.unwrap();
     let store = async |presented: i64| {
         let fence = if presented % 2 == 0 { "even" } else { "odd" };
         let rejection = Rejection {

@@ -1,6 +1,6 @@
 //! The URL that a gateway advertises to others.
 
-use fencegate::internal::gateway::GatewayUrl;
+use fencegate_gateway::http::GatewayUrl;
 
 #[test]
 fn only_reachable_http_urls_are_accepted() {

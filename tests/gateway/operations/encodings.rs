@@ -2,10 +2,7 @@
 
 use fencegate::{
     Error, Token,
-    internal::{
-        connect,
-        fence::rejections::{RejectionLog, RejectionSource},
-    },
+    internal::fence::rejections::{RejectionLog, RejectionSource},
 };
 use futures::future::join_all;
 use rustix::process::Signal;
@@ -252,7 +249,7 @@ async fn latin1_stores_the_refusals_of_a_client_with_any_name() {
     let (backend, client, mut session) = with_encoding(GatewayBackend::postgres().await, "LATIN1").await;
     let token = client.acquire("a").await;
     client.release("a", &token).await.expect(204);
-    let (locks, _) = connect::open(&backend.store, None).await.unwrap();
+    let (locks, _) = fencegate_gateway::open(&backend.store, None).await.unwrap();
     let Err(Error::Refused(refusal)) = locks
         .fences()
         .check(&"a".parse().unwrap(), &token.parse::<Token>().unwrap().digest())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::internal::{connect, gateway::Config};
+use fencegate_gateway::http::Config;
 use futures::future::join_all;
 use serde_json::json;
 use testkit::{
@@ -174,7 +174,7 @@ async fn missing_rights_and_tables_are_for_the_operator() {
     let without_tables = server.create_database().await;
     for (url, expected) in [(&as_role, "role"), (&without_tables, "fencegate migrate --store")] {
         // The gateway's start would create the tables.
-        let (locks, store) = connect::open(url, None).await.unwrap();
+        let (locks, store) = fencegate_gateway::open(url, None).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = InProcessGateway::serve(listener, locks, store.clone(), Config::default()).client();
         let mut requests = fenced_requests(&client, "a", &token);

@@ -4,7 +4,7 @@
 //! peaks: see docs/gateway.md.
 
 use axum::http::Request;
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use futures::future::join_all;
 use testkit::{Postgres, Session, gateway::lease};
 use tokio_util::task::AbortOnDropHandle;

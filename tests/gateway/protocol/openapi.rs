@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use fencegate::internal::gateway::{OPENAPI_JSON, PROBLEM_TYPES};
+use fencegate::internal::problem::types::PROBLEM_TYPES;
+use fencegate_gateway::http::OPENAPI_JSON;
 use serde_json::{Value, json};
 
 use crate::in_process_gateway::sqlite_client;

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use fencegate::internal::connect;
 use futures::future::join_all;
 use serde_json::json;
 use sqlx::PgPool;
@@ -130,7 +129,7 @@ async fn expired_key_is_unused(backend: GatewayBackend) {
     put("1").await.expect(201);
     // Not deleted yet.
     eventually(CONDITION_TIMEOUT, async || put("2").await.status == 200).await;
-    let (_, store) = connect::open(&backend.store, None).await.unwrap();
+    let (_, store) = fencegate_gateway::open(&backend.store, None).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {
         store.delete_expired_keys().await.unwrap() == 1
     })

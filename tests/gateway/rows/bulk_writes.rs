@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use serde_json::json;
 use testkit::gateway::HttpResponse;
 

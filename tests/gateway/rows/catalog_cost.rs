@@ -7,8 +7,8 @@ use sqlx::{AssertSqlSafe, PgPool};
 use testkit::{Backend, Session};
 
 const TABLE_QUERY: &str = concat!(
-    include_str!("../../../src/store/postgres/rows/catalog/table.sql"),
-    include_str!("../../../src/store/postgres/rows/catalog/context.sql")
+    include_str!("../../../crates/gateway/src/rows/catalog/table.sql"),
+    include_str!("../../../crates/gateway/src/rows/catalog/context.sql")
 );
 
 /// Postgres' default of `jit_above_cost`.

@@ -1,6 +1,6 @@
 //! Writers at the same time: takeovers, locks, races for one row, poolers and restarts.
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use futures::future::join_all;
 use testkit::{PgBouncer, eventually, eventually::CONDITION_TIMEOUT, gateway::HttpRequest};
 

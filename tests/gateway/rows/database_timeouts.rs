@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use futures::future::join_all;
 
 use super::{INVOICES, ServedTables, serve};

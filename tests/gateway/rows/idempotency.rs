@@ -1,6 +1,6 @@
 //! What an idempotency key promises for rows and functions.
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use futures::future::join_all;
 use testkit::{
     PgBouncer,

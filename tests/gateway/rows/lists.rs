@@ -1,6 +1,6 @@
 //! Lists of rows: filters, columns, pages and views.
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use testkit::{
     PgBouncer, eventually,
     eventually::CONDITION_TIMEOUT,

@@ -38,7 +38,7 @@ mod whole_numbers;
 
 use std::sync::Arc;
 
-use fencegate::internal::{gateway::Config, store::postgres::PostgresStore};
+use fencegate_gateway::{http::Config, store::postgres::PostgresStore};
 use sqlx::postgres::PgPoolOptions;
 use testkit::{Backend, Session, gateway::HttpClient};
 use tokio::net::TcpListener;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use futures::future::join_all;
 use testkit::{PgBouncer, Proxy, Session, gateway::HttpRequest};
 

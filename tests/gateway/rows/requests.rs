@@ -217,7 +217,7 @@ async fn rights_are_those_of_records() {
 
 #[tokio::test]
 async fn rows_have_the_limit_of_values() {
-    let mut config = fencegate::internal::gateway::Config::default();
+    let mut config = fencegate_gateway::http::Config::default();
     config.max_value = 100;
     let long = "insert into invoice values (8, false, repeat('x', 400))";
     let served = ServedTables::start_with(&[INVOICES, long], &["invoice:fence=billing"], config).await;

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use testkit::Proxy;
 
 use super::{ServedTables, on_both_paths, serve};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use serde_json::{Value, json};
 use testkit::{Backend, PgBouncer, Session, gateway::HttpClient};
 

@@ -1,6 +1,6 @@
 //! Constraints, triggers, grants and row security apply as to any writer.
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 
 use super::{ServedTables, on_both_paths, serve};
 

@@ -1,6 +1,6 @@
 //! API keys and their hashes.
 
-use fencegate::internal::gateway::auth::{API_KEY_PREFIX, ApiKey, HashedKey, key_id};
+use fencegate_gateway::http::auth::{API_KEY_PREFIX, ApiKey, HashedKey, key_id};
 
 #[test]
 fn only_the_key_itself_matches_its_hash() {

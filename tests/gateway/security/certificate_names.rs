@@ -1,6 +1,6 @@
 //! Names in the certificates of clients.
 
-use fencegate::internal::gateway::auth::names;
+use fencegate_gateway::http::auth::names;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType, string::Ia5String};
 
 #[test]

@@ -1,6 +1,6 @@
 //! The clients file: the client of each credential, and errors that show no key.
 
-use fencegate::internal::gateway::auth::{ApiKey, ClientsFile, Right, key_id};
+use fencegate_gateway::http::auth::{ApiKey, ClientsFile, Right, key_id};
 
 #[test]
 fn clients_are_found_by_each_credential() {

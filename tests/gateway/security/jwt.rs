@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use fencegate::internal::gateway::{
+use fencegate_gateway::http::{
     Config,
     auth::{AuthError, Authentication, Credentials, Jwt, JwtAlgorithm},
 };

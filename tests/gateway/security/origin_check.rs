@@ -102,7 +102,7 @@ async fn advertised_host_is_accepted() {
 #[tokio::test]
 async fn gateway_beyond_loopback_accepts_any_host_and_no_other_origin() {
     let backend = GatewayBackend::sqlite().await;
-    let mut config = fencegate::internal::gateway::Config::default();
+    let mut config = fencegate_gateway::http::Config::default();
     (config.allow_unauthenticated, config.allow_plaintext) = (true, true);
     let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let client = InProcessGateway::start_at(listener, &backend.store, None, config)

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fencegate::{
-    FenceName,
-    internal::gateway::auth::{MAX_PATTERNS, Right, Rights},
-};
+use fencegate::FenceName;
+use fencegate_gateway::http::auth::{MAX_PATTERNS, Right, Rights};
 use serde_json::{Value, json};
 
 fn rights(json: Value) -> Rights {

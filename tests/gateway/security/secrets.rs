@@ -1,6 +1,6 @@
 //! Secrets: none is logged, even at the most verbose level, and none is in events, rejections and metrics.
 
-use fencegate::internal::gateway::auth::ApiKey;
+use fencegate_gateway::http::auth::ApiKey;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use testkit::{

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use fencegate::{
-    client::{Client, ClientError, TransactionRequest, WriteOptions},
-    internal::store::Condition,
-};
+use fencegate::client::{Client, ClientError, TransactionRequest, WriteOptions};
+use fencegate_gateway::store::Condition;
 use futures::TryStreamExt;
 use testkit::Proxy;
 use tokio::{

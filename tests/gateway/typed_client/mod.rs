@@ -10,7 +10,8 @@ mod rows;
 
 use std::time::Duration;
 
-use fencegate::{AcquireOptions, FenceName, RecordKey, client::Client, internal::store::Value};
+use fencegate::{AcquireOptions, FenceName, RecordKey, client::Client};
+use fencegate_gateway::store::Value;
 
 /// Longer than any test takes.
 const LONG_TTL: Duration = Duration::from_secs(300);

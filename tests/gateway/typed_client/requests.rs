@@ -5,8 +5,8 @@ use std::time::Duration;
 use fencegate::{
     AcquireOptions, Nonce, Token,
     client::{Client, ClientError, TransactionRequest, WriteOptions},
-    internal::store::Condition,
 };
+use fencegate_gateway::store::Condition;
 use futures::TryStreamExt;
 use serde_json::json;
 use testkit::gateway::{Authority, Program};

@@ -6,10 +6,10 @@ use fencegate::{
     Error,
     internal::{
         lock::{LockRequest, LockService, RequestTimeout},
-        store::{Change, Condition, StoreError, Value, Write},
         token::LockOwner,
     },
 };
+use fencegate_gateway::store::{Change, Condition, StoreError, Value, Write};
 use testkit::{LockCalls, backend::name, eventually, eventually::CONDITION_TIMEOUT};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
@@ -215,9 +215,7 @@ pub async fn number_of_an_external_lock_writes_while_it_lasts(shared_lock: Share
     } = shared_lock;
     let folder = testkit::folder("interop");
     let store = format!("sqlite:{}", folder.path().join("store.db").display());
-    let (locks, store) = fencegate::internal::connect::open(&store, Some(&url))
-        .await
-        .unwrap();
+    let (locks, store) = fencegate_gateway::open(&store, Some(&url)).await.unwrap();
     store.migrate().await.unwrap();
     let write = async |token: &fencegate::Token| {
         let value = Value {

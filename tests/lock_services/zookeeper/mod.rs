@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use fencegate::{
     AcquireOptions, Error, FenceName, LockStatus, Locks,
-    internal::{connect, lease::LeaseGrant, lock::LockService},
+    internal::{lease::LeaseGrant, lock::LockService},
 };
 use tempfile::TempDir;
 use testkit::{
@@ -54,7 +54,7 @@ impl Ensemble {
     /// A client that reaches the server at another address, or with a login.
     async fn process_at(&self, address: impl std::fmt::Display) -> Locks {
         let store = format!("sqlite:{}", self.folder.path().join("fences.db").display());
-        let (locks, store) = connect::open(&store, Some(&format!("zookeeper://{address}")))
+        let (locks, store) = fencegate_gateway::open(&store, Some(&format!("zookeeper://{address}")))
             .await
             .unwrap();
         store.migrate().await.unwrap();

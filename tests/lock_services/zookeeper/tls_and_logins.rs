@@ -100,7 +100,7 @@ async fn new_password_in_the_file_is_used_and_held_locks_go_on() {
         create(b"app:second", "/new").await,
     );
     write_url("first");
-    let locks = ZookeeperLocks::new(connect::UrlSource::read(&file).unwrap()).unwrap();
+    let locks = ZookeeperLocks::new(fencegate::internal::connect::UrlSource::read(&file).unwrap()).unwrap();
     let held = request_for("held", LONG_TTL);
     locks.acquire_lock(&held).await.unwrap();
 

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use fencegate::internal::gateway::{
+use fencegate_gateway::http::{
     Config,
     auth::{Authentication, Credentials, Jwt, JwtAlgorithm},
     tls::{Tls, TlsFiles},

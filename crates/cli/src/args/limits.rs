@@ -3,7 +3,7 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use clap::Args;
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 
 use super::values::{
     MAX_DURATION, bytes, duration, format_bytes, format_duration, format_number, in_range, number,

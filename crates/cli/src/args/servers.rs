@@ -12,10 +12,10 @@ use fencegate::{
     Locks,
     internal::{
         connect::{self, UrlSource},
-        store::Store,
         url_scheme,
     },
 };
+use fencegate_gateway::store::Store;
 
 use super::values;
 use crate::settings::read_text_variable;
@@ -101,7 +101,7 @@ impl ServerArgs {
         let (store, locks) = self.created_urls()?;
         let given_store = self.store.store.clone().filter(|given| given.url() == store);
         let store = given_store.unwrap_or_else(|| UrlSource::from(&store));
-        Ok(connect::open_sources(store, locks.and(self.locks.clone()), connections).await?)
+        Ok(fencegate_gateway::open_sources(store, locks.and(self.locks.clone()), connections).await?)
     }
 
     /// Like [`ServerArgs::urls`], and creates the folder of this user's SQLite file.

@@ -9,7 +9,6 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use fencegate::internal::connect;
 use rustix::process::Signal;
 
 use crate::{
@@ -93,7 +92,7 @@ impl DemoCommand {
         let folder = tempfile::tempdir()?;
         let file = format!("sqlite:{}", folder.path().join("demo.db").display());
         let url = self.store.as_ref().unwrap_or(&file);
-        let (locks, store) = connect::open(url, self.locks.as_deref()).await?;
+        let (locks, store) = fencegate_gateway::open(url, self.locks.as_deref()).await?;
         store.migrate().await.with_context(|| store.describe())?;
         // Fails with the name of a lock service that does not answer, before a writer waits for it.
         locks.status("demo:check").await?;

@@ -1,7 +1,7 @@
 //! `fencegate key`: API keys.
 
 use clap::Subcommand;
-use fencegate::internal::gateway::auth::{ApiKey, check_name};
+use fencegate_gateway::http::auth::{ApiKey, check_name};
 use serde_json::json;
 
 use crate::output::OutputArgs;

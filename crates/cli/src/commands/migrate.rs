@@ -4,14 +4,11 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
-use fencegate::internal::{
-    connect,
-    database::{
-        postgres::{self, PoolSize, PrimaryPool, begin_without_standby_check},
-        schema,
-    },
-    store::Store,
+use fencegate::internal::database::{
+    postgres::{self, PoolSize, PrimaryPool, begin_without_standby_check},
+    schema,
 };
+use fencegate_gateway::store::Store;
 
 use crate::{
     args::{StoreArgs, values},
@@ -48,7 +45,7 @@ impl MigrateCommand {
             Some(url) => url.clone(),
             None => self.store.required_url()?,
         };
-        let (_, store) = connect::open(&url, None).await?;
+        let (_, store) = fencegate_gateway::open(&url, None).await?;
         self.migrate(&url, &*store)
             .await
             .with_context(|| store.describe())?;

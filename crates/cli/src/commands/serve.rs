@@ -4,14 +4,11 @@ use std::{collections::HashSet, io, net::SocketAddr, path::Path, sync::Arc, time
 
 use anyhow::Context;
 use clap::Args;
-use fencegate::{
-    DatabaseError, FenceName,
-    internal::{
-        connect, gateway,
-        gateway::Config,
-        store::{
-            FenceSetting, FindingEffect, Function, ServedFinding, SessionSettings, Store, StoreError, Table,
-        },
+use fencegate::{DatabaseError, FenceName, internal::connect};
+use fencegate_gateway::{
+    http::{self as gateway, Config},
+    store::{
+        FenceSetting, FindingEffect, Function, ServedFinding, SessionSettings, Store, StoreError, Table,
     },
 };
 use rustix::process::{Resource, getrlimit, setrlimit};

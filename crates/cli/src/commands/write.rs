@@ -4,14 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
-use fencegate::{
-    FenceName, Nonce, RecordKey,
-    client::WriteOptions,
-    internal::{
-        store::{Change, Condition, MergePatch, Value, Version},
-        text::shell_word,
-    },
-};
+use fencegate::{FenceName, Nonce, RecordKey, client::WriteOptions, internal::text::shell_word};
+use fencegate_gateway::store::{Change, Condition, MergePatch, Value, Version};
 use serde_json::json;
 
 use crate::{

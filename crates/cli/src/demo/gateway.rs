@@ -5,13 +5,13 @@ use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 use fencegate::{
     Locks,
     client::{Client, ClientError},
-    internal::{
-        gateway::{
-            self, Config,
-            auth::{ApiKey, Authentication, Credentials},
-        },
-        store::Store,
+};
+use fencegate_gateway::{
+    http::{
+        self as gateway, Config,
+        auth::{ApiKey, Authentication, Credentials},
     },
+    store::Store,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, task::JoinHandle};

@@ -1,6 +1,6 @@
 //! Checks of the tables and functions that a gateway serves: the same ones as at the gateway's start.
 
-use fencegate::internal::{connect, store::FindingEffect};
+use fencegate_gateway::store::FindingEffect;
 
 use super::{
     patterns,
@@ -16,7 +16,7 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
     if !serve.has_tables_or_functions() {
         return Ok(());
     }
-    let (_, store) = connect::open(url, None).await?;
+    let (_, store) = fencegate_gateway::open(url, None).await?;
     let findings = serve.prepare_store(&*store).await?;
     if findings.is_empty() {
         report.ok("the tables and functions can be served. Triggers and function bodies are not checked");

@@ -2,11 +2,10 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use fencegate::FenceName;
+
 use super::{GatewayUrl, ServeError, auth::Authentication, tls::Tls};
-use crate::{
-    name::FenceName,
-    store::{Function, Limits, Table},
-};
+use crate::store::{Function, Limits, Table};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KIB: usize = 1024;

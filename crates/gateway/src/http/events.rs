@@ -18,13 +18,12 @@ use std::{
     },
 };
 
+use fencegate::FenceName;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::sync::Notify;
 use uuid::Uuid;
-
-use crate::name::FenceName;
 
 /// How many events of each buffer a subscriber may lag behind.
 const BUFFER_LENGTH: usize = 4096;

@@ -7,6 +7,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::http::HeaderName;
+use fencegate::{
+    Error, FenceName, RefusalReason, Token,
+    internal::{
+        lock::Attempt,
+        problem::{ApiError, PENDING_WRITE_ADVICE, types::OUTCOME_UNKNOWN},
+        token::TokenDigest,
+    },
+};
 use futures::TryFutureExt;
 use tokio::{task::JoinHandle, time::Instant};
 use tracing::Instrument;
@@ -15,17 +23,10 @@ use super::{
     Gateway,
     auth::{Principal, Right},
     extract::{BodyPermit, FencingToken},
-    problem::{ApiError, PENDING_WRITE_ADVICE, types::OUTCOME_UNKNOWN},
 };
-use crate::{
-    error::{Error, RefusalReason},
-    lock::Attempt,
-    name::FenceName,
-    store::{
-        Change, Condition, IdempotencyKey, Operation, Resolution, RowChange, StoreError, Transaction,
-        TransactionOutcome, WriteResult,
-    },
-    token::{Token, TokenDigest},
+use crate::store::{
+    Change, Condition, IdempotencyKey, Operation, Resolution, RowChange, StoreError, Transaction,
+    TransactionOutcome, WriteResult,
 };
 
 /// How long the store may take beyond a write's timeout to cancel it, and to learn its outcome.

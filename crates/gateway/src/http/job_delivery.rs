@@ -12,18 +12,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use fencegate::{
+    AcquireOptions, Error, FenceName, Nonce, Skip, SkipReason,
+    internal::{
+        background_release::{self, UndoGuard},
+        clock::Moment,
+        lease::{LeaseGrant, LeaseKind},
+        lock::Attempt,
+    },
+};
 use uuid::Uuid;
 
 use super::Gateway;
-use crate::{
-    background_release::{self, UndoGuard},
-    clock::Moment,
-    error::Error,
-    lease::{AcquireOptions, LeaseGrant, LeaseKind, Skip, SkipReason},
-    lock::Attempt,
-    name::FenceName,
-    token::Nonce,
-};
 
 /// How many failed attempts a gateway undoes at a time. In an outage, it is the first ones that may have got
 /// a lease.

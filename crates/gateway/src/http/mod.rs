@@ -2,7 +2,7 @@
 //!
 //! It is stateless: any number of gateways can serve the same database and lock service.
 //!
-//! A request passes `middleware` and `auth`, and then reaches a handler in `api`. `crate::problem` turns
+//! A request passes `middleware` and `auth`, and then reaches a handler in `api`. The library's `problem` turns
 //! errors into responses.
 //!
 //! If a client disconnects, its write goes on, because half a write helps no client. Its lease request is
@@ -28,30 +28,26 @@ mod proxy_nonce;
 mod referenced_file;
 mod refused_tokens;
 mod server;
+mod store_errors;
 mod table_refusals;
 mod telemetry;
 pub mod tls;
 
 use std::{sync::Arc, time::Duration};
 
+use fencegate::{DatabaseError, Error, Locks, internal::lock::RequestTimeout};
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub use api::OPENAPI_JSON;
 pub use config::Config;
+pub use extract::{conditions, path, token};
 pub use gateway_url::GatewayUrl;
+pub use metrics::{METRICS, Metric, MetricKind, count_dropped_log_line};
 pub use referenced_file::ReferencedFileError;
 pub use server::{ServeError, serve};
-#[doc(hidden)]
-pub use {
-    crate::problem::types::PROBLEM_TYPES,
-    api::OPENAPI_JSON,
-    extract::{conditions, path, token},
-    metrics::{METRICS, Metric, MetricKind, count_dropped_log_line},
-};
 
-use crate::{
-    database::DatabaseError, error::Error, lease::Locks, lock::RequestTimeout, problem, store::Store,
-};
+use crate::store::Store;
 use api::HealthState;
 use auth::{AuthenticatedClient, Rights};
 use connection_limit::ConnectionLimit;

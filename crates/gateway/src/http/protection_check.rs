@@ -5,17 +5,16 @@
 
 use std::{sync::Arc, time::Duration};
 
+use fencegate::{
+    DatabaseError, Error,
+    internal::fence::{LostProtection, ProtectedTable},
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
     Gateway,
     auth::{Principal, Right},
-};
-use crate::{
-    database::DatabaseError,
-    error::Error,
-    fence::{LostProtection, ProtectedTable},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -12,18 +12,17 @@ use axum::{
     extract::FromRequestParts,
     http::{HeaderName, request::Parts},
 };
+use fencegate::{
+    AcquireOptions, FenceName, Nonce,
+    internal::{
+        background_release::{self, UndoGuard},
+        clock::Moment,
+        lease::LeaseKind,
+        problem::{ApiError, types::HEADER_MALFORMED},
+    },
+};
 
-use super::{
-    Gateway,
-    problem::{ApiError, types::HEADER_MALFORMED},
-};
-use crate::{
-    background_release::{self, UndoGuard},
-    clock::Moment,
-    lease::{AcquireOptions, LeaseKind},
-    name::FenceName,
-    token::Nonce,
-};
+use super::Gateway;
 
 const PROXY_NONCE: HeaderName = HeaderName::from_static("fencegate-nonce");
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::text;
+use fencegate::internal::text;
 
 /// A file cannot be read, or its contents are invalid.
 #[derive(Debug, thiserror::Error)]

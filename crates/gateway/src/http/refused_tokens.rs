@@ -5,21 +5,22 @@
 
 use std::time::Duration;
 
+use fencegate::{
+    Ending, Error, FenceName, Refusal, RefusalReason, Token,
+    internal::{
+        fence::{MisplacedToken, rejections::rejection_reason},
+        lock::Term,
+        problem::ApiError,
+        token::TokenDigest,
+    },
+};
 use tokio::time::timeout;
 
 use super::{
     Gateway,
     auth::{Principal, Right},
-    problem::ApiError,
 };
-use crate::{
-    error::{Error, Refusal, RefusalReason},
-    fence::{Ending, MisplacedToken, rejections::rejection_reason},
-    lock::Term,
-    name::FenceName,
-    store::Operation,
-    token::{Token, TokenDigest},
-};
+use crate::store::Operation;
 
 /// How long a refusal waits for the lookups of others. In a crowd, most refusals go without the hint.
 const MAX_LOOKUP_WAIT: Duration = Duration::from_millis(50);

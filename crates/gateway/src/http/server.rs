@@ -4,6 +4,10 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::middleware::from_fn_with_state;
 use axum_server::{Handle, Server, tls_rustls::RustlsAcceptor};
+use fencegate::{
+    Locks,
+    internal::{background_release, clock::Moment},
+};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -16,7 +20,7 @@ use super::{
     connection_limit::{self, SlotAcceptor},
     file_reload, metrics, middleware, protection_check, table_refusals,
 };
-use crate::{background_release, clock::Moment, lease::Locks, store::Store};
+use crate::store::Store;
 
 /// The upper bound of [`Config::max_headers`]. Hyper reserves memory for that many headers.
 const MAX_HEADERS: usize = 10_000;

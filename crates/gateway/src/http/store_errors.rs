@@ -3,7 +3,8 @@
 //! What Postgres says about a client's own row goes to the client, and never to the log if it may quote the
 //! row's values. Its other messages go to the log.
 
-use super::{ApiError, types::*};
+use fencegate::internal::problem::{ApiError, types::*};
+
 use crate::store::{MergeError, RowError, StoreError};
 
 impl From<StoreError> for ApiError {
@@ -23,11 +24,7 @@ impl From<StoreError> for ApiError {
             StoreError::Operation { index, fence, error } => {
                 Self::from(*error).operation(index).fence(&fence)
             }
-            StoreError::BulkRow { index, error } => {
-                let mut error = Self::from(*error);
-                error.0.row_index = Some(index);
-                error
-            }
+            StoreError::BulkRow { index, error } => Self::from(*error).in_row(index),
             StoreError::Locked => Self::new(
                 STORE_BUSY,
                 format!("{detail}, and nothing was changed: try again"),
@@ -80,9 +77,7 @@ impl From<RowError> for ApiError {
             RowError::Constraint(_) | RowError::Duplicate(_) | RowError::Skipped => ROW_REFUSED,
             RowError::Forbidden(_) => ROW_FORBIDDEN,
         };
-        let mut problem = Self::new(problem, error.to_string());
-        problem.0.violation = error.violation().cloned().unwrap_or_default();
-        problem
+        Self::new(problem, error.to_string()).violation(error.violation().cloned().unwrap_or_default())
     }
 }
 

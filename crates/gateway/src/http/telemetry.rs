@@ -5,6 +5,15 @@
 
 use std::{sync::Arc, time::Duration};
 
+use fencegate::{
+    Error, FenceName, Locks, RecordKey, Refusal, Token,
+    internal::{
+        fence::rejections::{RejectionLog, RejectionSource, WriteTarget},
+        http_api::milliseconds,
+        lease::LeaseGrant,
+        lock::Term,
+    },
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -13,18 +22,9 @@ use super::{
     fenced_requests::change_name,
     metrics::Metrics,
 };
-use crate::{
-    error::{Error, Refusal},
-    fence::rejections::{RejectionLog, RejectionSource, WriteTarget},
-    http_api::milliseconds,
-    lease::{LeaseGrant, Locks},
-    lock::Term,
-    name::{FenceName, RecordKey},
-    store::{
-        BatchObserver, Function, Operation, Store, StoreError, Table, Transaction, TransactionOutcome,
-        WriteResult,
-    },
-    token::Token,
+use crate::store::{
+    BatchObserver, Function, Operation, Store, StoreError, Table, Transaction, TransactionOutcome,
+    WriteResult,
 };
 
 pub(super) struct Telemetry {

@@ -1,7 +1,9 @@
 //! The settings that tell the user's policies, triggers and functions for whom a request runs.
 
+use fencegate::FenceName;
+
 use super::statement::constant;
-use crate::{name::FenceName, store::FenceSetting};
+use crate::store::FenceSetting;
 
 /// The client and the fence of an operation.
 #[derive(Clone, PartialEq)]

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres::PoolShares};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
@@ -18,13 +19,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{outdated_plans::OutdatedPlans, request_session::RequestSession};
-use crate::{
-    database::{
-        DatabaseError,
-        postgres::{PoolShares, PrimaryPool},
-    },
-    store::Served,
-};
+use crate::store::Served;
 
 /// The maximum number of requests that wait for a connection. Further requests are rejected.
 const MAX_QUEUED_REQUESTS: usize = 1024;

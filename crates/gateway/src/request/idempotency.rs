@@ -6,19 +6,15 @@
 
 use std::borrow::Cow;
 
+use fencegate::{DatabaseError, internal::database::postgres as database};
 use sqlx::FromRow;
 
 use super::{
+    idempotency_key::replay,
     request_session::RequestSession,
     statement::{Parameters, RequestRejection},
 };
-use crate::{
-    database::{DatabaseError, postgres as database},
-    store::{
-        IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult,
-        idempotency::replay,
-    },
-};
+use crate::store::{IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult};
 
 /// Keys deleted in one transaction.
 const DELETE_BATCH_SIZE: u64 = 1000;

@@ -7,13 +7,16 @@
 
 use std::time::Duration;
 
+use fencegate::DatabaseError;
 use sha2::{Digest, Sha256};
 
-use super::{
-    BulkOperation, Change, Condition, FunctionCall, Operation, RecordOperation, Resolution, RowChange,
-    RowOperation, StoreError, Transaction, Version, WriteResult, rows::Members,
+use crate::{
+    rows::Members,
+    store::{
+        BulkOperation, Change, Condition, FunctionCall, Operation, RecordOperation, Resolution, RowChange,
+        RowOperation, StoreError, Transaction, Version, WriteResult,
+    },
 };
-use crate::database::DatabaseError;
 
 /// The idempotency key of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +101,7 @@ impl RecordOperation {
             }
             Change::Delete => add_part(hash, b"delete"),
         }
-        self.condition.add_to(hash);
+        add_condition(hash, self.condition);
     }
 }
 
@@ -116,7 +119,7 @@ impl RowOperation {
         };
         add_part(hash, change.as_bytes());
         self.change.members().add_to(hash);
-        self.condition.add_to(hash);
+        add_condition(hash, self.condition);
     }
 }
 
@@ -155,16 +158,14 @@ impl Members<'_> {
     }
 }
 
-impl Condition {
-    fn add_to(self, hash: &mut Sha256) {
-        match self {
-            Condition::Always => add_part(hash, b"always"),
-            Condition::Absent => add_part(hash, b"absent"),
-            Condition::Present => add_part(hash, b"present"),
-            Condition::Version(Version(version)) => {
-                add_part(hash, b"version");
-                add_part(hash, &version.to_be_bytes());
-            }
+fn add_condition(hash: &mut Sha256, condition: Condition) {
+    match condition {
+        Condition::Always => add_part(hash, b"always"),
+        Condition::Absent => add_part(hash, b"absent"),
+        Condition::Present => add_part(hash, b"present"),
+        Condition::Version(Version(version)) => {
+            add_part(hash, b"version");
+            add_part(hash, &version.to_be_bytes());
         }
     }
 }

@@ -1,12 +1,15 @@
 //! How a request runs: its session, its share of the connections, its statements, and its timeout.
 
-pub(super) mod caller;
-pub(super) mod connection_share;
-pub(super) mod idempotency;
-pub(super) mod outdated_plans;
+pub(crate) mod caller;
+pub(crate) mod connection_share;
+pub(crate) mod idempotency;
+pub(crate) mod idempotency_key;
+pub(crate) mod outdated_plans;
+pub(crate) mod pending_transaction;
 mod prepared_lists;
-pub(super) mod request_session;
-pub(super) mod runner;
+pub(crate) mod request_session;
+pub(crate) mod runner;
 mod session_marker;
 mod session_reset;
-pub(super) mod statement;
+pub(crate) mod statement;
+pub(crate) mod transaction;

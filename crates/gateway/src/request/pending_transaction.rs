@@ -4,32 +4,30 @@
 //! of their operations. The fences are entered before any operation writes, usually in the same statement.
 
 use async_trait::async_trait;
+use fencegate::{
+    DatabaseError, Error, FenceName, PrimaryPool, RefusalReason,
+    internal::{
+        database::postgres as database,
+        fence::postgres::{refusal, refusal_query},
+    },
+};
 
 use super::{
-    records,
-    request::{
-        caller::Caller,
-        idempotency::RequestKey,
-        request_session::RequestSession,
-        runner::{Prepared, Request},
-        statement::{Parameters, classify_own},
-    },
-    rows::{self, Definitions, PreparedBulk, RowWriter},
+    caller::Caller,
+    idempotency::RequestKey,
+    request_session::RequestSession,
+    runner::{Prepared, Request},
+    statement::{Parameters, classify_own},
 };
 use crate::{
-    database::{
-        DatabaseError,
-        postgres::{self as database, PrimaryPool},
-    },
-    error::{Error, RefusalReason},
-    fence::postgres::{refusal, refusal_query},
-    name::FenceName,
+    records::postgres as records,
+    rows::{self, Definitions, PreparedBulk, RowWriter},
     store::{
         IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome, WriteResult,
     },
 };
 
-pub(super) struct PendingTransaction<'a> {
+pub(crate) struct PendingTransaction<'a> {
     transaction: &'a Transaction,
     key: Option<RequestKey<'a>>,
 }
@@ -134,14 +132,14 @@ impl Request for PendingTransaction<'_> {
 }
 
 impl<'a> PendingTransaction<'a> {
-    pub(super) fn new(transaction: &'a Transaction, key: Option<&'a IdempotencyKey>) -> Self {
+    pub(crate) fn new(transaction: &'a Transaction, key: Option<&'a IdempotencyKey>) -> Self {
         Self {
             transaction,
             key: key.map(|key| RequestKey::new(key, transaction)),
         }
     }
 
-    pub(super) fn key(&self) -> Option<&RequestKey<'a>> {
+    pub(crate) fn key(&self) -> Option<&RequestKey<'a>> {
         self.key.as_ref()
     }
 

@@ -9,6 +9,20 @@
 
 use std::time::Duration;
 
+use fencegate::{
+    DatabaseError, FenceName, PrimaryPool,
+    internal::{
+        database::{
+            SqlState,
+            postgres::{
+                self as database, CommitOutcome, PgQuery, PgSession, STATEMENT_TIMEOUT,
+                WRITE_MAX_IDLE_WITHOUT_PING,
+            },
+        },
+        fence::postgres::{refusal, refusal_query},
+        token::TokenDigest,
+    },
+};
 use sqlx::{AssertSqlSafe, Connection, Executor, postgres::PgRow};
 use tokio::time::Instant;
 
@@ -16,20 +30,7 @@ use super::{
     caller::Caller, outdated_plans::is_outdated_plan, prepared_lists::PreparedLists,
     session_marker::SessionMarker, session_reset,
 };
-use crate::{
-    database::{
-        DatabaseError, SqlState,
-        postgres::{
-            self as database, PgQuery, PgSession, PrimaryPool, STATEMENT_TIMEOUT,
-            WRITE_MAX_IDLE_WITHOUT_PING,
-            commit::{self, CommitOutcome},
-        },
-    },
-    fence::postgres::{refusal, refusal_query},
-    name::FenceName,
-    store::StoreError,
-    token::TokenDigest,
-};
+use crate::store::StoreError;
 
 /// The settings of all requests, as names and SQL literals. Lock timeouts and the isolation level keep the
 /// role's defaults, because they change what the user's SQL does.
@@ -295,13 +296,13 @@ impl RequestSession {
     }
 
     /// Runs a statement that writes. Outside a transaction it commits by itself, and must then return a row:
-    /// see `commit::autocommit`.
+    /// see `database::autocommit`.
     pub(crate) async fn write(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
         if self.is_in_transaction() {
             return self.fetch(statement).await;
         }
         self.state = TransactionState::Committing;
-        let outcome = commit::autocommit(self.session.connection(), statement).await;
+        let outcome = database::autocommit(self.session.connection(), statement).await;
         self.settle(outcome, TransactionState::Idle)
     }
 
@@ -314,7 +315,7 @@ impl RequestSession {
         self.state = TransactionState::Committing;
         let reset = self.caller.as_ref();
         let reset = reset.map(|_| session_reset::reset(self.has_rolled_back));
-        let sent = commit::send_and_clean_up(self.session.connection(), last_statements, reset.as_deref());
+        let sent = database::send_and_clean_up(self.session.connection(), last_statements, reset.as_deref());
         let (outcome, is_clean) = Box::pin(sent).await;
         if matches!(outcome, CommitOutcome::Committed(_)) {
             self.caller = None;

@@ -8,6 +8,10 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use fencegate::{
+    DatabaseError, FenceName, PrimaryPool,
+    internal::{database::postgres::STATEMENT_TIMEOUT, retry::Backoff},
+};
 use tokio::{
     sync::SemaphorePermit,
     time::{Instant, sleep, timeout, timeout_at},
@@ -20,16 +24,8 @@ use super::{
     session_marker::STOP_TIMEOUT,
 };
 use crate::{
-    database::{
-        DatabaseError,
-        postgres::{PrimaryPool, STATEMENT_TIMEOUT},
-    },
-    name::FenceName,
-    retry::Backoff,
-    store::{
-        RowError, Served, StoreError,
-        postgres::rows::{Catalog, Definitions, PreparedBulk},
-    },
+    rows::{Catalog, Definitions, PreparedBulk},
+    store::{RowError, Served, StoreError},
 };
 
 /// The first and the longest pause between two attempts. A request holds no connection meanwhile.

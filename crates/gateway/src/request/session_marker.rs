@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
+use fencegate::{
+    PrimaryPool,
+    internal::database::postgres::{self as database, STATEMENT_TIMEOUT},
+};
 use sqlx::{FromRow, PgConnection, Row};
 use tokio::time::{sleep, timeout};
-
-use crate::database::postgres::{self as database, PrimaryPool, STATEMENT_TIMEOUT};
 
 /// How often to check whether the connection of a running statement has silently died.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -3,12 +3,10 @@
 
 use std::fmt::{self, Write};
 
+use fencegate::{DatabaseError, internal::database::postgres as database};
 use sqlx::{AssertSqlSafe, postgres::PgDatabaseError};
 
-use crate::{
-    database::{DatabaseError, postgres as database},
-    store::{StoreError, Transaction},
-};
+use crate::store::{StoreError, Transaction};
 
 /// The initial capacities of SQL strings. They fit the write of one row, so that the strings need not be
 /// reallocated.

@@ -9,13 +9,11 @@ use std::{
     sync::Arc,
 };
 
-use super::{
+use fencegate::{FenceName, RecordKey, Token, internal::token::TokenDigest};
+
+use crate::store::{
     BulkOperation, Change, Condition, FunctionCall, Limits, MergeError, ResultMemory, RowOperation, Served,
     StoreError, Value, Version, Write, WriteResult,
-};
-use crate::{
-    name::{FenceName, RecordKey},
-    token::{Token, TokenDigest},
 };
 
 /// Several writes that are applied atomically, each under the token of its fence.

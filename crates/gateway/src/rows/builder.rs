@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeSet, fmt};
 
+use fencegate::FenceName;
 use serde_json::value::RawValue;
 
 use super::{
@@ -9,11 +10,8 @@ use super::{
     types::{Shape, Type},
 };
 use crate::{
-    name::FenceName,
-    store::{
-        RowError, RowKey, RowOperation, TableFence, Violation,
-        postgres::request::statement::{Parameters, RequestRejection, Statement, all_of, constant},
-    },
+    request::statement::{Parameters, RequestRejection, Statement, all_of, constant},
+    store::{RowError, RowKey, RowOperation, TableFence, Violation},
 };
 
 macro_rules! has_json_settings {

@@ -9,17 +9,14 @@ use super::{
     failure,
     fence_check::{FenceField, FenceType},
 };
-use crate::store::{
-    FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult,
-    postgres::request::statement::Parameters,
+use crate::{
+    request::statement::Parameters,
+    store::{FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult},
 };
 
 impl RowWriter<'_> {
     /// Enters the transaction's fences if it has not yet, and calls the function with named arguments.
-    pub(in crate::store::postgres) async fn call(
-        &mut self,
-        call: &FunctionCall,
-    ) -> Result<WriteResult, StoreError> {
+    pub(crate) async fn call(&mut self, call: &FunctionCall) -> Result<WriteResult, StoreError> {
         let function = self.definitions.function(&call.function);
         let invalid =
             |name: &str, reason: &str| RowError::Invalid(Violation::of_named("argument", name, reason));

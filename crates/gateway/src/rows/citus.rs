@@ -1,14 +1,9 @@
 //! Diagnosis of requests that fail because of the way in which Citus was set up.
 
+use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres as database};
 use sqlx::Row;
 
-use crate::{
-    database::{
-        DatabaseError,
-        postgres::{self as database, PrimaryPool},
-    },
-    store::StoreError,
-};
+use crate::store::StoreError;
 
 /// Selects whether the workers lack the functions of `sql/rows`. Citus only copies functions that are created
 /// after Citus is installed.
@@ -19,7 +14,7 @@ pub const WORKERS_LACK_FUNCTIONS: &str = "
 
 /// Replaces a `DatabaseError::Refused` with its likely cause, if Citus is set up wrongly. Citus has no error
 /// codes for these causes, so this queries its catalog.
-pub(super) async fn explain<T>(pool: &PrimaryPool, result: Result<T, StoreError>) -> Result<T, StoreError> {
+pub(crate) async fn explain<T>(pool: &PrimaryPool, result: Result<T, StoreError>) -> Result<T, StoreError> {
     let error = match result {
         Ok(output) => return Ok(output),
         Err(error) => error,

@@ -1,23 +1,21 @@
 //! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
 //! changed, stores the response under the idempotency key, and resets the session if needed.
 
+use fencegate::internal::database::postgres::column;
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
 use super::{FIRE_DEFERRED_TRIGGERS, Reread, Rereads, RowWriter, classify, failure::malformed_result};
 use crate::{
-    database::postgres::column,
-    store::{
-        RowKey, StoreError, Version, WriteResult,
-        postgres::request::{
-            idempotency::{RequestKey, ResponseSql, join_bodies, send_body},
-            statement::{Parameters, literal},
-        },
+    request::{
+        idempotency::{RequestKey, ResponseSql, join_bodies, send_body},
+        statement::{Parameters, literal},
     },
+    store::{RowKey, StoreError, Version, WriteResult},
 };
 
 impl RowWriter<'_> {
     /// Commits, if a transaction is open, and updates the results. The transaction must have claimed the key.
-    pub(in crate::store::postgres) async fn commit(
+    pub(crate) async fn commit(
         mut self,
         key: Option<&RequestKey<'_>>,
         written: &mut [WriteResult],

@@ -1,17 +1,12 @@
 //! The success of a scheduled run, stored with the writes of its last transaction.
 
+use fencegate::{FenceName, internal::database::SqlState};
+
 use super::{RowWriter, classify};
-use crate::{
-    database::SqlState,
-    name::FenceName,
-    store::{StoreError, WriteResult},
-};
+use crate::store::{StoreError, WriteResult};
 
 impl RowWriter<'_> {
-    pub(in crate::store::postgres) async fn complete(
-        &mut self,
-        fence: &FenceName,
-    ) -> Result<WriteResult, StoreError> {
+    pub(crate) async fn complete(&mut self, fence: &FenceName) -> Result<WriteResult, StoreError> {
         self.enter().await.map_err(classify)?;
         let token = self.transaction.tokens.get(fence);
         let token = token.ok_or_else(|| StoreError::TokenMissing(fence.clone()))?;

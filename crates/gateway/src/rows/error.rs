@@ -1,7 +1,5 @@
 //! Errors of rows and functions.
 
-use std::fmt;
-
 use crate::store::{Version, Violation};
 
 /// Why rows could not be written or read, or a function not called. Nothing was changed.
@@ -60,34 +58,6 @@ pub enum RowError {
     /// The response would be longer than the gateway allows.
     #[error("the result has more than {0} bytes as JSON")]
     TooLong(usize),
-}
-
-impl Violation {
-    pub(crate) fn new(message: impl Into<String>) -> Box<Self> {
-        Box::new(Self {
-            message: message.into(),
-            ..Self::default()
-        })
-    }
-
-    /// `reason` continues a sentence that begins with the column.
-    pub(crate) fn of_column(name: &str, reason: &str) -> Box<Self> {
-        Self::of_named("column", name, reason)
-    }
-
-    pub(crate) fn of_named(noun: &str, name: &str, reason: &str) -> Box<Self> {
-        // The name is the caller's, and can have any length.
-        let name: String = name.chars().take(100).collect();
-        let mut violation = Self::new(format!("{noun} {name:?} {reason}"));
-        violation.column = Some(name);
-        violation
-    }
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
 }
 
 impl RowError {

@@ -14,14 +14,14 @@ use crate::store::{Operation, RowError, Served, StoreError, Transaction};
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct ExhaustionWarning {
+pub(crate) struct ExhaustionWarning {
     /// The time of the last warning, by the name of the table or function.
     logged_at: Mutex<HashMap<String, Instant>>,
 }
 
 impl ExhaustionWarning {
     /// Logs the warning if the transaction has failed with [`RowError::Exhausted`].
-    pub(super) fn check(&self, transaction: &Transaction, error: &StoreError) {
+    pub(crate) fn check(&self, transaction: &Transaction, error: &StoreError) {
         let StoreError::Row(RowError::Exhausted(violation)) = error.cause() else {
             return;
         };

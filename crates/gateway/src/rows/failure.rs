@@ -1,5 +1,9 @@
 //! Errors of statements on the user's tables. Most of them are the caller's, not the database's.
 
+use fencegate::{
+    DatabaseError,
+    internal::database::{SqlClass, SqlState, postgres::is_from_foreign_server},
+};
 use sqlx::postgres::PgDatabaseError;
 
 use super::{
@@ -7,15 +11,12 @@ use super::{
     types::Shape,
 };
 use crate::{
-    database::{DatabaseError, SqlClass, SqlState, postgres::is_from_foreign_server},
-    store::{
-        RowError, RowKey, StoreError, Version, Violation,
-        postgres::request::{
-            outdated_plans::is_outdated_plan,
-            request_session::RequestSession,
-            statement::{RequestRejection, Statement, classify_own},
-        },
+    request::{
+        outdated_plans::is_outdated_plan,
+        request_session::RequestSession,
+        statement::{RequestRejection, Statement, classify_own},
     },
+    store::{RowError, RowKey, StoreError, Version, Violation},
 };
 
 /// The server's function that reports the errors of PL/pgSQL's `raise`.

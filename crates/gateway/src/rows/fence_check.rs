@@ -9,13 +9,11 @@
 
 use std::borrow::Cow;
 
+use fencegate::FenceName;
 use uuid::Uuid;
 
 use super::types::{TypeOid, Types};
-use crate::{
-    name::FenceName,
-    store::{FenceSource, RowError, Violation},
-};
+use crate::store::{FenceSource, RowError, Violation};
 
 /// The bytes that `atttypmod` adds to the length of a `varchar`.
 const LENGTH_HEADER: i32 = 4;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use crate::name::FenceName;
+use fencegate::FenceName;
 
 /// A column of a table, or an argument of a function. The prefix followed by its text is a fence.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use std::{str::FromStr, sync::Arc};
 
+use fencegate::FenceName;
+
 use super::{Columns, FenceSource, RowError, table::split_name};
-use crate::name::FenceName;
 
 /// A function of the user's that the gateway calls.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -20,9 +20,9 @@ use super::{
     builder::{ColumnValue, Scope, StatementBuilder},
     defaults::{self, Defaults},
 };
-use crate::store::{
-    RowChange,
-    postgres::request::statement::{RequestRejection, Statement, all_of, literal},
+use crate::{
+    request::statement::{RequestRejection, Statement, all_of, literal},
+    store::RowChange,
 };
 
 /// Where the value comes from if a row omits an input.

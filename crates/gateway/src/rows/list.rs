@@ -5,10 +5,11 @@
 //! that repeats its filter therefore repeats a statement, which the session keeps prepared if it has room.
 
 use async_trait::async_trait;
+use fencegate::{FenceName, internal::database::SqlState};
 use sqlx::{FromRow, Row, postgres::PgRow};
 
 use super::{
-    Definitions,
+    Definitions, Filter, Predicate,
     builder::{ColumnValue, HAS_JSON_SETTINGS, Scope, StatementBuilder},
     failure,
     read::ambiguous_key,
@@ -17,18 +18,13 @@ use super::{
     types::Shape,
 };
 use crate::{
-    database::SqlState,
-    name::FenceName,
-    store::{
-        Reader, RowError, RowPage, RowQuery, Served, StoreError, Table,
-        postgres::request::{
-            caller::Caller,
-            request_session::RequestSession,
-            runner::{Prepared, Request},
-            statement::all_of,
-        },
-        rows::{Filter, Predicate},
+    request::{
+        caller::Caller,
+        request_session::RequestSession,
+        runner::{Prepared, Request},
+        statement::all_of,
     },
+    store::{Reader, RowError, RowPage, RowQuery, Served, StoreError, Table},
 };
 
 /// SQLSTATEs of a filter that does not fit the type of its column: no such operator, and a type mismatch.
@@ -40,7 +36,7 @@ const MAX_PREPARED_FILTER_LENGTH: usize = 2048;
 /// The special inputs of dates and times whose meaning changes.
 const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
-pub(in crate::store::postgres) struct ListRequest<'a> {
+pub(crate) struct ListRequest<'a> {
     pub table: &'a Table,
     pub reader: Reader<'a>,
     pub query: &'a RowQuery,

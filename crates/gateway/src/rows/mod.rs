@@ -8,46 +8,81 @@ mod builder;
 mod bulk;
 mod call;
 mod catalog;
+pub mod citus;
+mod columns;
 mod commit;
 mod completion;
 mod defaults;
+mod error;
+pub(crate) mod exhaustion_warning;
 mod failure;
 mod fence_check;
+mod fence_setting;
+mod fence_source;
+mod finding;
+mod function;
 mod generated_fence;
 mod list;
+mod operation;
+mod query;
 mod read;
 mod read_token;
+mod result_memory;
 mod returned_row;
 mod row_request;
+mod row_store;
 mod single;
 mod sort_order;
+mod table;
 mod types;
 mod whole_number;
 
 use std::collections::BTreeMap;
 
-pub(super) use self::{
+pub use fencegate::internal::{
+    store_types::{RowKey, WrittenRows},
+    violation::Violation,
+};
+
+pub(crate) use self::{
     batch::RowBatches,
     bulk::{BEGIN_BULK, PreparedBulk},
     catalog::{Catalog, Definitions},
     list::ListRequest,
+    operation::scalar_text,
     read::ReadRequest,
 };
 use self::{bulk::Bulk, catalog::TableDefinition, failure::classify};
-use super::request::{
+pub use self::{
+    columns::{Columns, Members, RowBatch},
+    error::RowError,
+    fence_setting::FenceSetting,
+    fence_source::FenceSource,
+    finding::{FindingEffect, ServedFinding},
+    function::{Function, FunctionCall, FunctionFence},
+    operation::{
+        BulkOperation, JsonRow, Limits, Reader, Resolution, RowChange, RowOperation, Served, ServedOutline,
+        SessionSettings,
+    },
+    query::{Filter, Predicate, RowPage, RowQuery, SortColumn},
+    result_memory::ResultMemory,
+    row_store::RowStore,
+    table::{Table, TableFence},
+};
+use crate::request::{
     caller::Caller,
     idempotency::RequestKey,
     request_session::RequestSession,
     statement::{Parameters, enter_fences},
 };
-use crate::store::{Operation, RowKey, Transaction};
+use crate::store::{Operation, Transaction};
 
 /// Runs deferred constraints and triggers now, so that later statements see their effects.
 const FIRE_DEFERRED_TRIGGERS: &str = "set constraints all immediate";
 
 /// Writes the rows of one transaction, calls its functions, and commits. After an error the caller rolls
 /// back.
-pub(super) struct RowWriter<'a> {
+pub(crate) struct RowWriter<'a> {
     session: &'a mut RequestSession,
     definitions: &'a Definitions,
     transaction: &'a Transaction,
@@ -82,7 +117,7 @@ struct Reread {
 }
 
 impl<'a> RowWriter<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         session: &'a mut RequestSession,
         definitions: &'a Definitions,
         transaction: &'a Transaction,
@@ -103,12 +138,12 @@ impl<'a> RowWriter<'a> {
 
     /// Makes the statement that writes the request's only row also claim this idempotency key, and store the
     /// response.
-    pub(super) fn store_key_in_statement(&mut self, key: Option<&'a RequestKey<'a>>) {
+    pub(crate) fn store_key_in_statement(&mut self, key: Option<&'a RequestKey<'a>>) {
         self.statement_key = key;
     }
 
     /// Runs the further operations for this caller.
-    pub(super) async fn switch_caller(&mut self, caller: &Caller) -> Result<(), sqlx::Error> {
+    pub(crate) async fn switch_caller(&mut self, caller: &Caller) -> Result<(), sqlx::Error> {
         self.session.switch_caller(caller).await
     }
 

@@ -1,38 +1,12 @@
-//! Rows of the user's own tables, and calls of the user's functions.
-
-mod columns;
-mod error;
-mod fence_setting;
-mod fence_source;
-mod finding;
-mod function;
-mod query;
-mod result_memory;
-mod row_store;
-mod table;
+//! What a request does with rows, and what it gets back.
 
 use std::{sync::Arc, time::Duration};
 
+use fencegate::{FenceName, internal::token::TokenDigest};
 use serde_json::value::RawValue;
 
-pub use self::{
-    columns::{Columns, Members, RowBatch},
-    error::RowError,
-    fence_setting::FenceSetting,
-    fence_source::FenceSource,
-    finding::{FindingEffect, ServedFinding},
-    function::{Function, FunctionCall, FunctionFence},
-    query::{Filter, Predicate, RowPage, RowQuery, SortColumn},
-    result_memory::ResultMemory,
-    row_store::RowStore,
-    table::{Table, TableFence},
-};
-use super::{Condition, Version, WriteResult};
-use crate::{name::FenceName, token::TokenDigest};
-pub use crate::{
-    store_types::{RowKey, WrittenRows},
-    violation::Violation,
-};
+use super::{Columns, FenceSetting, Function, RowBatch, RowKey, Table, TableFence, columns::Members};
+use crate::store::{Condition, Version, WriteResult};
 
 /// A table or a function that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -201,7 +175,6 @@ pub struct SessionSettings {
 }
 
 /// Returns the text of a JSON string, number or boolean.
-#[cfg(feature = "gateway")]
 pub(crate) fn scalar_text(value: &RawValue) -> Option<String> {
     match value.get().bytes().next()? {
         b'"' => serde_json::from_str(value.get()).ok(),

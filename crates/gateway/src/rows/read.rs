@@ -1,6 +1,7 @@
 //! The read of one row.
 
 use async_trait::async_trait;
+use fencegate::FenceName;
 use sha2::{Digest, Sha256};
 use sqlx::Row;
 
@@ -10,18 +11,15 @@ use super::{
     failure, read_token,
 };
 use crate::{
-    name::FenceName,
-    store::{
-        JsonRow, Reader, RowError, RowKey, Served, StoreError, Table, Version, Violation,
-        postgres::request::{
-            caller::Caller,
-            request_session::RequestSession,
-            runner::{Prepared, Request},
-        },
+    request::{
+        caller::Caller,
+        request_session::RequestSession,
+        runner::{Prepared, Request},
     },
+    store::{JsonRow, Reader, RowError, RowKey, Served, StoreError, Table, Version, Violation},
 };
 
-pub(in crate::store::postgres) struct ReadRequest<'a> {
+pub(crate) struct ReadRequest<'a> {
     pub table: &'a Table,
     pub reader: Reader<'a>,
     pub key: &'a RowKey,

@@ -3,14 +3,12 @@
 //! `fencegate.refusal` is stable, so it has the statement's snapshot. A snapshot in which the token is
 //! current has all writes of older holders. The check takes no lock that a takeover waits for.
 
+use fencegate::{FenceName, internal::token::TokenDigest};
+
 use super::builder::{Scope, StatementBuilder};
 use crate::{
-    name::FenceName,
-    store::{
-        StoreError,
-        postgres::request::{request_session::RequestSession, statement::RequestRejection},
-    },
-    token::TokenDigest,
+    request::{request_session::RequestSession, statement::RequestRejection},
+    store::StoreError,
 };
 
 /// Begins a read. Returns a condition that its statement must evaluate, even if no row matches. Returns

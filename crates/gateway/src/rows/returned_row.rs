@@ -4,9 +4,9 @@
 use sqlx::{Row, postgres::PgRow};
 
 use super::row_request::RowRequest;
-use crate::store::{
-    RowChange, RowKey, Version, WriteResult,
-    postgres::request::{idempotency::ResponseSql, statement::Parameters},
+use crate::{
+    request::{idempotency::ResponseSql, statement::Parameters},
+    store::{RowChange, RowKey, Version, WriteResult},
 };
 
 /// The SQL subscript of the key's first value.

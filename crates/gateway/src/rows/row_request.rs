@@ -1,9 +1,9 @@
 //! The change of one row, and the SQL fragments that make it.
 
 use super::builder::{ColumnValue, ROW_VERSION, Scope, StatementBuilder};
-use crate::store::{
-    Condition, RowChange, RowError, RowKey, RowOperation,
-    postgres::request::statement::{RequestRejection, all_of},
+use crate::{
+    request::statement::{RequestRejection, all_of},
+    store::{Condition, RowChange, RowError, RowKey, RowOperation},
 };
 
 /// A condition that forces a durable commit. A write that changes nothing needs it, because its success may

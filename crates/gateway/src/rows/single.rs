@@ -5,6 +5,8 @@
 //! row needs a second statement, and Citus or a generated fence column can need more. If the statement is the
 //! whole request, it also claims the idempotency key, and stores the response.
 
+use fencegate::internal::database::SqlState;
+
 use super::{
     Reread, RowWriter,
     builder::{ROW_JSON, ROW_VERSION, Scope, StatementBuilder, at_most},
@@ -14,16 +16,13 @@ use super::{
     row_request::{RowRequest, WriteParts, without_row},
 };
 use crate::{
-    database::SqlState,
-    store::{
-        Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Violation, WriteResult,
-        postgres::request::statement::{RequestRejection, Statement, all_of},
-    },
+    request::statement::{RequestRejection, Statement, all_of},
+    store::{Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Violation, WriteResult},
 };
 
 impl<'a> RowWriter<'a> {
     /// Executes the operation with this index.
-    pub(in crate::store::postgres) async fn write(
+    pub(crate) async fn write(
         &mut self,
         index: usize,
         operation: &'a RowOperation,

@@ -7,11 +7,13 @@
 //! An index scan cannot start at a condition with `or`, so each page would read all earlier rows again. The
 //! rows after a position are therefore split into [`Ranges`], whose conditions have no `or`.
 
-use super::builder::{ColumnValue, Scope, StatementBuilder};
-use crate::store::{
-    RowError, RowKey, Violation,
-    postgres::request::statement::all_of,
-    rows::{Filter, Predicate, SortColumn},
+use super::{
+    Filter, Predicate, SortColumn,
+    builder::{ColumnValue, Scope, StatementBuilder},
+};
+use crate::{
+    request::statement::all_of,
+    store::{RowError, RowKey, Violation},
 };
 
 /// The prefix of each value in a position that is not part of the key. It distinguishes the empty string from

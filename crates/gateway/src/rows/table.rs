@@ -3,8 +3,9 @@
 
 use std::str::FromStr;
 
+use fencegate::{FenceName, internal::text};
+
 use super::{FenceSource, RowError};
-use crate::{name::FenceName, text};
 
 /// A table whose rows the gateway serves.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,11 +6,12 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
+use fencegate::internal::text::quote;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::whole_number;
-use crate::{store::postgres::request::request_session::TimeSettings, text::quote};
+use crate::request::request_session::TimeSettings;
 
 /// Postgres rejects an array with more dimensions.
 const MAX_DIMENSIONS: usize = 6;

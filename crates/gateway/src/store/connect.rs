@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{ConnectError, MAX_CONNECTIONS, OpenDatabase, UrlSource, open_locks};
-use crate::{lease::Locks, store::Store};
+use fencegate::{
+    ConnectError, Locks,
+    internal::connect::{MAX_CONNECTIONS, OpenDatabase, UrlSource, open_locks, sqlite_file},
+};
 
-/// Like [`connect`](super::connect), and also returns the store for the records in the same database.
+use super::{Store, postgres::PostgresStore};
+use crate::records::sqlite::SqliteStore;
+
+/// Like [`fencegate::connect`], and also returns the store for the records in the same database.
 pub async fn open(store: &str, locks: Option<&str>) -> Result<(Locks, Arc<dyn Store>), ConnectError> {
     open_sources(store.into(), locks.map(Into::into), MAX_CONNECTIONS).await
 }
@@ -21,12 +26,10 @@ pub async fn open_sources(
 ) -> Result<(Locks, Arc<dyn Store>), ConnectError> {
     let (locks, database) = open_locks(&store, locks, connections).await?;
     let records: Arc<dyn Store> = match database {
-        #[cfg(feature = "postgres-base")]
-        OpenDatabase::Postgres(pool) => Arc::new(crate::store::postgres::PostgresStore::new(pool)),
-        #[cfg(feature = "sqlite-base")]
+        OpenDatabase::Postgres(pool) => Arc::new(PostgresStore::new(pool)),
         OpenDatabase::Sqlite(file) => {
-            let path = super::sqlite_file(store.url()).ok_or(ConnectError::NoFile)?;
-            Arc::new(crate::store::sqlite::SqliteStore::new(file, path))
+            let path = sqlite_file(store.url()).ok_or(ConnectError::NoFile)?;
+            Arc::new(SqliteStore::new(file, path))
         }
     };
     Ok((locks, records))

@@ -1,40 +1,35 @@
-//! Records, which are values that the gateway stores under a fence, and [`rows`] of the user's own tables.
+//! The interface of the database behind the routes: records, rows, and transactions of both.
 //!
-//! Each write checks the current token in its own transaction. See [`crate::fence`].
+//! Each write checks the current token in its own transaction.
 
-pub mod idempotency;
-pub mod merge_patch;
-#[cfg(feature = "postgres-base")]
+pub(crate) mod connect;
 pub mod postgres;
-pub mod rows;
-#[cfg(feature = "sqlite-base")]
-pub mod sqlite;
 pub mod stats;
-pub mod transaction;
 
 use std::fmt;
 
-pub use idempotency::{IdempotencyKey, TransactionOutcome};
-pub use merge_patch::{MergeError, MergePatch};
-pub use rows::{
+pub use crate::records::merge_patch::{MergeError, MergePatch};
+pub use crate::request::idempotency_key::{IdempotencyKey, TransactionOutcome};
+pub use crate::request::transaction::{Operation, RecordOperation, RecordState, Transaction};
+pub use crate::rows::{
     BulkOperation, Columns, FenceSetting, FenceSource, FindingEffect, Function, FunctionCall, FunctionFence,
     JsonRow, Limits, Reader, Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation,
     RowPage, RowQuery, RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Table, TableFence,
-    Violation, WrittenRows,
+    Violation, WrittenRows, citus,
 };
 pub use stats::{BatchObserver, BatchStats, StoreLoad};
-pub use transaction::{Operation, RecordOperation, Transaction};
 
 use async_trait::async_trait;
+use fencegate::{
+    DatabaseError, Error, FenceName, RecordKey, Refusal,
+    internal::{
+        http_api::{RecordEntry, rfc3339},
+        token::TokenDigest,
+    },
+};
 use time::OffsetDateTime;
 
-pub use crate::store_types::{Condition, Record, Value, Version};
-use crate::{
-    database::DatabaseError,
-    error::{Error, Refusal},
-    name::{FenceName, RecordKey},
-    token::TokenDigest,
-};
+pub use fencegate::internal::store_types::{Condition, Record, Value, Version};
 
 /// A record's metadata, as a list of records returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +44,18 @@ pub struct RecordInfo {
     pub length: u64,
     /// The time of the last write.
     pub updated_at: OffsetDateTime,
+}
+
+impl From<RecordInfo> for RecordEntry {
+    fn from(record: RecordInfo) -> Self {
+        Self {
+            key: record.key.to_string(),
+            version: record.version,
+            content_type: record.content_type,
+            length: record.length,
+            updated_at: rfc3339(record.updated_at),
+        }
+    }
 }
 
 /// A change to a record.
@@ -236,10 +243,9 @@ impl From<Error> for StoreError {
     }
 }
 
-#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 impl From<sqlx::Error> for StoreError {
     fn from(error: sqlx::Error) -> Self {
-        use crate::database::SqlState;
+        use fencegate::internal::database::SqlState;
 
         match (SqlState::of(&error), error.as_database_error()) {
             (Some(SqlState::LockNotAvailable), _) => Self::Locked,

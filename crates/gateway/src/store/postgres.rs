@@ -1,12 +1,5 @@
 //! Records and rows in Postgres.
 
-pub mod citus;
-mod exhaustion_warning;
-mod pending_transaction;
-mod records;
-mod request;
-mod rows;
-
 use std::{
     fmt,
     sync::{
@@ -17,27 +10,24 @@ use std::{
 };
 
 use async_trait::async_trait;
+use fencegate::{
+    DatabaseError, FenceName, RecordKey,
+    internal::database::{
+        postgres::{self as database, Timestamp},
+        schema,
+    },
+};
 use sqlx::{Row, postgres::PgRow};
 
-use self::{
-    exhaustion_warning::ExhaustionWarning,
-    pending_transaction::PendingTransaction,
-    records::group_commit::GroupCommit,
-    request::runner::Runner,
-    rows::{ListRequest, ReadRequest, RowBatches},
-};
 use super::{
     BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Reader, Record, RecordInfo, RowKey, RowPage,
     RowQuery, RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Store, StoreError, StoreLoad,
     Table, Transaction, TransactionOutcome, Value, Version,
 };
 use crate::{
-    database::{
-        DatabaseError,
-        postgres::{self as database, Timestamp},
-        schema,
-    },
-    name::{FenceName, RecordKey},
+    records::postgres::group_commit::GroupCommit,
+    request::{self, pending_transaction::PendingTransaction, runner::Runner},
+    rows::{ListRequest, ReadRequest, RowBatches, citus, exhaustion_warning::ExhaustionWarning},
 };
 
 /// How long a health check waits for the pool before it looks for the cause. sqlx would report only a
@@ -57,7 +47,7 @@ pub struct PostgresStore {
 
 impl PostgresStore {
     /// Uses this pool, which has to be made by
-    /// [`database::postgres::connect`](crate::database::postgres::connect). Does not connect yet.
+    /// [`database::postgres::connect`](fencegate::internal::database::postgres::connect). Does not connect yet.
     ///
     /// Such a pool rolls back a `begin` whose future was dropped half way. A plain pool would keep the
     /// connection inside that transaction, where the next write would be acknowledged and never committed.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use fencegate::internal::gateway::{
+use fencegate_gateway::http::{
     Config,
     auth::{ApiKey, Authentication, Credentials, Jwt},
 };

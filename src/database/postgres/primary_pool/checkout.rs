@@ -107,8 +107,8 @@ impl PrimaryPool {
 
     /// Waits until a caller has got no connection for a while. Code that keeps connections for itself should
     /// then close those that it can spare.
-    #[cfg(feature = "store")]
-    pub(crate) async fn until_starved(&self) {
+    #[doc(hidden)]
+    pub async fn until_starved(&self) {
         self.starved.notified().await;
     }
 

@@ -8,7 +8,7 @@ mod checkout;
 mod connection_limit;
 mod login_errors;
 mod schema_check;
-#[cfg(feature = "store")]
+#[cfg(feature = "internal")]
 mod time_defaults;
 
 use std::{
@@ -198,7 +198,8 @@ impl PrimaryPool {
         }
     }
 
-    pub(crate) fn shares(&self) -> PoolShares {
+    #[doc(hidden)]
+    pub fn shares(&self) -> PoolShares {
         PoolShares::of(self.pool.options().get_max_connections())
     }
 
@@ -277,7 +278,8 @@ impl PrimaryPool {
     /// server, they are replaced before their next use, because a former primary would refuse new tokens as
     /// stale. If the error reveals a pooler that was not detected, the pooler is recorded, and the next
     /// checkout replaces them. Does nothing for the application's own pool.
-    pub(crate) fn replace_connections_after(&self, error: &sqlx::Error) {
+    #[doc(hidden)]
+    pub fn replace_connections_after(&self, error: &sqlx::Error) {
         if let Some(servers) = &self.servers
             && pooler::has_mixed_up_statements(error)
         {
@@ -295,7 +297,8 @@ impl PrimaryPool {
     /// Fails while many commits wait for a lost standby. Each of them keeps its session on the server, even
     /// after its client has given up. Without this check, clients that retry would use up the connections of
     /// all programs. The application's own pool is not checked.
-    pub(crate) async fn check_standby(&self) -> Result<(), DatabaseError> {
+    #[doc(hidden)]
+    pub async fn check_standby(&self) -> Result<(), DatabaseError> {
         let Some(servers) = &self.servers else {
             return Ok(());
         };

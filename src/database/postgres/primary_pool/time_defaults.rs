@@ -11,7 +11,8 @@ use crate::database::{
 impl PrimaryPool {
     /// Returns the settings that psql would have with the pool's server and login. The inner error is the
     /// message of a login that has failed, although the pool's own logins work.
-    pub(crate) async fn time_defaults(&self) -> Result<Result<TimeDefaults, String>, DatabaseError> {
+    #[doc(hidden)]
+    pub async fn time_defaults(&self) -> Result<Result<TimeDefaults, String>, DatabaseError> {
         // This finds the primary, and how to log in there. Closing the connection makes room for the login,
         // in case the role is at its connection limit.
         let _ = self.connection().await?.close().await;

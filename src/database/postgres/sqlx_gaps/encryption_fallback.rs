@@ -40,9 +40,7 @@ const REMEDIES: &[(&str, &str)] = &[
 ];
 
 /// Connects, if necessary in the other way that the `sslmode` permits. Returns the options that worked, too.
-pub(crate) async fn connect(
-    options: &PgConnectOptions,
-) -> Result<(PgConnection, PgConnectOptions), sqlx::Error> {
+pub async fn connect(options: &PgConnectOptions) -> Result<(PgConnection, PgConnectOptions), sqlx::Error> {
     let error = match PgConnection::connect_with(options).await {
         Ok(connection) => return Ok((connection, options.clone())),
         Err(error) => error,

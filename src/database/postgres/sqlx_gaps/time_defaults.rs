@@ -33,9 +33,9 @@ const TLS_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
 /// The settings of a session whose client has not chosen its own.
 #[derive(Debug, Clone)]
-pub(crate) struct TimeDefaults {
-    pub(crate) time_zone: String,
-    pub(crate) date_style: String,
+pub struct TimeDefaults {
+    pub time_zone: String,
+    pub date_style: String,
 }
 
 /// Logs in with these options, and returns the settings of that session.

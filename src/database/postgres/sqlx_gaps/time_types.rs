@@ -16,7 +16,7 @@ const TIMESTAMPTZ: Oid = Oid(1184);
 const POSTGRES_EPOCH: i64 = 946_684_800;
 
 /// A `timestamptz` in the result of a prepared statement.
-pub(crate) struct Timestamp(pub(crate) OffsetDateTime);
+pub struct Timestamp(pub OffsetDateTime);
 
 impl Type<Postgres> for Timestamp {
     fn type_info() -> PgTypeInfo {

@@ -9,9 +9,9 @@ use fencegate::{
         fence::{RunRequest, RunState, Verdict},
         lease::LeaseKind,
         lock::RequestTimeout,
-        store::{Operation, Transaction},
     },
 };
+use fencegate_gateway::store::{Operation, Transaction};
 use sqlx::Executor;
 use testkit::{Backend, Proxy, Session, backend::name};
 

@@ -11,15 +11,10 @@ use std::{
     time::Duration,
 };
 
-use fencegate::{
-    DatabaseError, FenceName, Token,
-    internal::{
-        store::{
-            Change, Condition, MergePatch, Store, StoreError, Value, Version, Write, WriteResult,
-            postgres::PostgresStore,
-        },
-        token::TokenDigest,
-    },
+use fencegate::{DatabaseError, FenceName, Token, internal::token::TokenDigest};
+use fencegate_gateway::store::{
+    Change, Condition, MergePatch, Store, StoreError, Value, Version, Write, WriteResult,
+    postgres::PostgresStore,
 };
 use futures::future::join_all;
 use proptest::prelude::*;

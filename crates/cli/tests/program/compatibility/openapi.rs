@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fencegate::internal::gateway::{OPENAPI_JSON, PROBLEM_TYPES};
+use fencegate::internal::problem::types::PROBLEM_TYPES;
+use fencegate_gateway::http::OPENAPI_JSON;
 use serde_json::Value;
 
 use super::LAST_RELEASE;

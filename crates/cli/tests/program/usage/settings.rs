@@ -1,6 +1,6 @@
 //! Settings: a flag, else a variable, else the settings file, else a default.
 
-use fencegate::internal::gateway::Config;
+use fencegate_gateway::http::Config;
 use serde_json::Value;
 use testkit::gateway::Program;
 

@@ -12,6 +12,13 @@ use axum::{
     http::{HeaderMap, header},
     response::Response,
 };
+use fencegate::{
+    FenceName,
+    internal::{
+        http_api::{FailedLine, OperationRequest},
+        problem::{ApiError, types::*},
+    },
+};
 use futures::{Stream, StreamExt, TryStreamExt, future::join_all};
 use serde::Serialize;
 use tokio_util::{
@@ -22,16 +29,7 @@ use utoipa::ToSchema;
 
 use super::{fences::uncached, transactions::parse_operation};
 use crate::{
-    gateway::{
-        Gateway,
-        auth::*,
-        extract::*,
-        fenced_requests::WriteRequest,
-        openapi::*,
-        problem::{ApiError, types::*},
-    },
-    http_api::{FailedLine, OperationRequest},
-    name::FenceName,
+    http::{Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*},
     store::{Operation, RecordOperation},
 };
 

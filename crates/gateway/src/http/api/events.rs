@@ -8,23 +8,17 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, header},
     response::{IntoResponse, Response, Sse, sse},
 };
+use fencegate::{
+    FenceName,
+    internal::problem::{ApiError, types::*},
+};
 use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 use utoipa::IntoParams;
 
 use super::leases::draining;
-use crate::{
-    gateway::{
-        Gateway,
-        auth::*,
-        events::*,
-        extract::*,
-        openapi::*,
-        problem::{ApiError, types::*},
-    },
-    name::FenceName,
-};
+use crate::http::{Gateway, auth::*, events::*, extract::*, openapi::*};
 
 /// How often something is sent, so that the client and all proxies know that the connection is alive.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);

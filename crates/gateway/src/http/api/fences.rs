@@ -8,21 +8,18 @@ use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
+use fencegate::{
+    Error,
+    internal::{
+        fence::{Fence, NameFilter},
+        http_api::{FenceInfo, FenceStatus},
+        problem::{ApiError, types::*},
+    },
+};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::{
-    error::Error,
-    fence::{Fence, NameFilter},
-    gateway::{
-        Gateway,
-        auth::*,
-        extract::*,
-        openapi::*,
-        problem::{ApiError, types::*},
-    },
-    http_api::{FenceInfo, FenceStatus},
-};
+use crate::http::{Gateway, auth::*, extract::*, openapi::*};
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

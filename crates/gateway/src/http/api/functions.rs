@@ -7,19 +7,17 @@ use axum::{
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use fencegate::{
+    FenceName,
+    internal::{
+        http_api::CallOperationRequest,
+        problem::{ApiError, types::*},
+    },
+};
 
 use super::rows::write_result;
 use crate::{
-    gateway::{
-        Config, Gateway,
-        auth::*,
-        extract::*,
-        fenced_requests::WriteRequest,
-        openapi::*,
-        problem::{ApiError, types::*},
-    },
-    http_api::CallOperationRequest,
-    name::FenceName,
+    http::{Config, Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*},
     store::{Columns, Function, FunctionCall, FunctionFence, Operation, Served},
 };
 

@@ -13,6 +13,13 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
+use fencegate::{
+    DatabaseError,
+    internal::{
+        http_api::{DependencyHealth, GatewayHealth, ServerHealth, rfc3339},
+        overview,
+    },
+};
 use parking_lot::Mutex;
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -20,21 +27,18 @@ use utoipa::ToSchema;
 
 use super::fences::uncached;
 use crate::{
-    database::DatabaseError,
-    gateway::{Gateway, auth::*, no_answer_within, openapi::*},
-    http_api::{DependencyHealth, GatewayHealth, ServerHealth, rfc3339},
-    overview,
+    http::{Gateway, auth::*, no_answer_within, openapi::*},
     store::StoreError,
 };
 
-pub(in crate::gateway) const LIVEZ_PATH: &str = "/livez";
-pub(in crate::gateway) const READYZ_PATH: &str = "/readyz";
-pub(in crate::gateway) const METRICS_PATH: &str = "/metrics";
+pub(in crate::http) const LIVEZ_PATH: &str = "/livez";
+pub(in crate::http) const READYZ_PATH: &str = "/readyz";
+pub(in crate::http) const METRICS_PATH: &str = "/metrics";
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns whether monitoring systems request this route every few seconds.
-pub(in crate::gateway) fn is_probe(route: &str) -> bool {
+pub(in crate::http) fn is_probe(route: &str) -> bool {
     [LIVEZ_PATH, READYZ_PATH, METRICS_PATH].contains(&route)
 }
 
@@ -45,7 +49,7 @@ struct Liveness {
 
 /// Since when the health checks of the database and of the lock service have failed. Changes are logged.
 #[derive(Default)]
-pub(in crate::gateway) struct HealthState(Mutex<[Option<OffsetDateTime>; 2]>);
+pub(in crate::http) struct HealthState(Mutex<[Option<OffsetDateTime>; 2]>);
 
 /// The health of a gateway's servers: `None`, or the problem.
 pub(super) struct HealthReport {
@@ -120,7 +124,7 @@ impl Gateway {
 }
 
 impl HealthState {
-    pub(in crate::gateway) fn is_database_down(&self) -> bool {
+    pub(in crate::http) fn is_database_down(&self) -> bool {
         let [database, _] = *self.0.lock();
         database.is_some()
     }
@@ -145,7 +149,7 @@ impl HealthState {
 }
 
 /// Checks the database and the lock service regularly, as long as the gateway runs.
-pub(in crate::gateway) async fn monitor_health(gateway: Arc<Gateway>) {
+pub(in crate::http) async fn monitor_health(gateway: Arc<Gateway>) {
     loop {
         if gateway.check_health().await.store.is_none() {
             gateway.update_table_refusal_metric().await;
@@ -200,7 +204,6 @@ pub(super) async fn ready(State(gateway): State<Arc<Gateway>>, client: Principal
             name: lock_service,
             problem: report.lock_service,
         }),
-        #[cfg(feature = "client-base")]
         date: None,
     };
     (code, degraded, uncached(body)).into_response()

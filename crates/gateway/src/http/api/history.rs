@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
+use fencegate::internal::{
+    http_api::{HistoryEntry, ScheduledTimeList, milliseconds},
+    overview::{ClientInfo, Overview},
+    problem::ApiError,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::fences::{readable_names, uncached};
-use crate::{
-    gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError, protection_check::may_see_table},
-    http_api::{HistoryEntry, ScheduledTimeList, milliseconds},
-    overview::{ClientInfo, Overview},
-};
+use crate::http::{Gateway, auth::*, extract::*, openapi::*, protection_check::may_see_table};
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -10,6 +10,19 @@ use axum::{
     http::{HeaderValue, StatusCode, Version},
     response::{IntoResponse, Response},
 };
+use fencegate::{
+    AcquireOptions, Error, FenceName, Nonce, ScheduledTime,
+    internal::{
+        fence::{ForceNote, RunRequest},
+        http_api::{
+            LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, RUN_REASON, RUN_SUCCEEDED, milliseconds,
+        },
+        lease::{LeaseGrant, LeaseKind},
+        lock::Attempt,
+        overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
+        problem::{ApiError, types::*},
+    },
+};
 use futures::FutureExt;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, value::RawValue};
@@ -17,24 +30,13 @@ use tokio::sync::SemaphorePermit;
 use utoipa::{IntoParams, ToSchema};
 
 use super::fences::uncached;
-use crate::{
-    error::Error,
-    fence::{ForceNote, RunRequest, ScheduledTime},
-    gateway::{
-        Gateway,
-        auth::*,
-        extract::*,
-        job_delivery,
-        openapi::*,
-        problem::{ApiError, types::*},
-        proxy_nonce::{self, ProxyNonce},
-    },
-    http_api::{LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, RUN_REASON, RUN_SUCCEEDED, milliseconds},
-    lease::{AcquireOptions, LeaseGrant, LeaseKind},
-    lock::Attempt,
-    name::FenceName,
-    overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
-    token::Nonce,
+use crate::http::{
+    Gateway,
+    auth::*,
+    extract::*,
+    job_delivery,
+    openapi::*,
+    proxy_nonce::{self, ProxyNonce},
 };
 
 /// How long a `lock-held` response waits to learn the database of the holder. It is only a hint, so it
@@ -343,7 +345,7 @@ fn no_connection_to_wait_on() -> ApiError {
 /// Load shedding: fails if the acquisition would queue for admission while it occupies one of the last
 /// connections, which renewals need.
 fn reject_if_overloaded(gateway: &Gateway, wait: Duration) -> Result<(), ApiError> {
-    if !gateway.connections.is_critical() || gateway.locks.admission.queue_length() == 0 {
+    if !gateway.connections.is_critical() || gateway.locks.admission_queue_length() == 0 {
         return Ok(());
     }
     let detail = "the gateway is overloaded with acquisitions, and keeps its last connections for renewals and \

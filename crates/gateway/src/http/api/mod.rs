@@ -24,12 +24,12 @@ use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
+use fencegate::internal::problem::{ApiError, types::*};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     Gateway,
     openapi::{self, responses},
-    problem::{ApiError, types::*},
 };
 
 pub(super) use health::{HealthState, LIVEZ_PATH, METRICS_PATH, READYZ_PATH, is_probe, monitor_health};

@@ -8,21 +8,19 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
+use fencegate::{
+    FenceName, RecordKey,
+    internal::{
+        http_api::{RecordEntry, WrittenRecord},
+        problem::{ApiError, types::*},
+    },
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::fences::uncached;
 use crate::{
-    gateway::{
-        Gateway,
-        auth::*,
-        extract::*,
-        fenced_requests::WriteRequest,
-        openapi::*,
-        problem::{ApiError, types::*},
-    },
-    http_api::{RecordEntry, WrittenRecord},
-    name::{FenceName, RecordKey},
+    http::{Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*},
     store::{Change, Condition, MergePatch, Operation, Record, RecordOperation, Value},
 };
 

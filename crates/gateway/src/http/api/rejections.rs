@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
+use fencegate::{
+    FenceName,
+    internal::{http_api::RejectionInfo, problem::ApiError},
+};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::fences::uncached;
-use crate::{
-    gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError},
-    http_api::RejectionInfo,
-    name::FenceName,
-};
+use crate::http::{Gateway, auth::*, extract::*, openapi::*};
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

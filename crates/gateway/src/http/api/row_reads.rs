@@ -7,16 +7,11 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
+use fencegate::internal::problem::{ApiError, types::NOT_ALLOWED};
 
 use super::rows::{json_response, served_table, table_path};
 use crate::{
-    gateway::{
-        Config, Gateway,
-        auth::*,
-        extract::*,
-        openapi::*,
-        problem::{ApiError, types::NOT_ALLOWED},
-    },
+    http::{Config, Gateway, auth::*, extract::*, openapi::*},
     store::{JsonRow, Reader, RowError, RowPage, Served},
 };
 

@@ -9,23 +9,28 @@ use axum::{
     http::{StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
+use fencegate::{
+    FenceName,
+    internal::{
+        http_api::{RowOperationKind, RowOperationRequest, WrittenRow},
+        problem::{ApiError, types::*},
+    },
+};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    gateway::{
+    http::{
         Config, Gateway,
         auth::*,
         extract::*,
         fenced_requests::{WriteOutcome, WriteRequest},
         openapi::*,
-        problem::{ApiError, types::*},
     },
-    http_api::{RowOperationKind, RowOperationRequest, WrittenRow},
-    name::FenceName,
+    rows::scalar_text,
     store::{
         BulkOperation, Columns, Condition, Operation, Resolution, RowChange, RowError, RowKey, RowOperation,
-        Served, Table, Violation, WrittenRows, rows::scalar_text,
+        Served, Table, Violation, WrittenRows,
     },
 };
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
+use fencegate::FenceName;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 use utoipa::ToSchema;
 
 use super::fences::uncached;
 use crate::{
-    gateway::{Gateway, auth::*, extract::*, openapi::*},
-    name::FenceName,
+    http::{Gateway, auth::*, extract::*, openapi::*},
     store::{FenceSource, FunctionFence, Served, Table, TableFence},
 };
 

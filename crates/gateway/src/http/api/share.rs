@@ -3,23 +3,19 @@
 use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
+use fencegate::{
+    Error, FenceName,
+    internal::{
+        fence::ShareRequest,
+        http_api::ShareResponse,
+        problem::{ApiError, types::*},
+    },
+};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::fences::uncached;
-use crate::{
-    error::Error,
-    fence::ShareRequest,
-    gateway::{
-        Gateway,
-        auth::*,
-        extract::*,
-        openapi::*,
-        problem::{ApiError, types::*},
-    },
-    http_api::ShareResponse,
-    name::FenceName,
-};
+use crate::http::{Gateway, auth::*, extract::*, openapi::*};
 
 const MAX_CANDIDATES: usize = 100_000;
 

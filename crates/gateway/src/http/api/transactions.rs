@@ -8,6 +8,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
+use fencegate::{
+    FenceName,
+    internal::{
+        http_api::{
+            CallOperationRequest, CompleteOperationRequest, JsonText, OperationKind, OperationRequest,
+            OperationResult, RowOperationRequest, TransactionResult,
+        },
+        problem::{ApiError, types::*},
+    },
+};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -17,20 +27,8 @@ use super::{
     rows::{parse_row_operation, write_result},
 };
 use crate::{
-    gateway::{
-        Config, Gateway,
-        auth::*,
-        extract::*,
-        fenced_requests::WriteRequest,
-        openapi::*,
-        problem::{ApiError, types::*},
-    },
-    http_api::{
-        CallOperationRequest, CompleteOperationRequest, OperationKind, OperationRequest, OperationResult,
-        RowOperationRequest, TransactionResult,
-    },
-    name::FenceName,
-    store::{Change, Operation, RecordOperation, Value},
+    http::{Config, Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*},
+    store::{Change, Operation, RecordOperation, Value, WriteResult},
 };
 
 /// The maximum number of operations, and of tokens, in a transaction.
@@ -109,7 +107,7 @@ pub(super) async fn transact(
     preferences.ignored.check(&gateway, &request.operations).await?;
     let outcome = gateway.write(request).await?;
     let replayed = outcome.replayed_header();
-    let results = outcome.results.into_iter().map(OperationResult::from).collect();
+    let results = outcome.results.into_iter().map(operation_result).collect();
     let json = serde_json::to_string(&TransactionResult { results }).expect("results are JSON");
     Ok((replayed, write_result(&gateway, json)).into_response())
 }
@@ -216,4 +214,23 @@ pub(super) fn parse_operation(
         change: Change::Put(Value { bytes, content_type }),
         condition,
     })
+}
+
+fn operation_result((operation, written): (Operation, WriteResult)) -> OperationResult {
+    let (table, key) = match &operation {
+        Operation::Record(record) => (None, record.key.to_string()),
+        Operation::Row(row) => (Some(row.table.name.clone()), row.written_key(&written)),
+        Operation::Bulk(_) | Operation::Call(_) | Operation::Complete(_) => (None, String::new()),
+    };
+    let result = written
+        .body
+        .map(|json| RawValue::from_string(json).expect("Postgres returns JSON"));
+    OperationResult {
+        fence: operation.fence().to_string(),
+        table,
+        key,
+        version: written.version,
+        existed: written.existed,
+        result: result.map(JsonText),
+    }
 }

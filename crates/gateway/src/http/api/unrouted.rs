@@ -1,11 +1,9 @@
 //! Errors for requests that match no route. They name the right path after a common mistake.
 
 use axum::http::{Method, Uri};
+use fencegate::internal::problem::{ApiError, types::METHOD_NOT_ALLOWED};
 
-use crate::gateway::{
-    extract::{path, route_not_found},
-    problem::{ApiError, types::METHOD_NOT_ALLOWED},
-};
+use crate::http::extract::{path, route_not_found};
 
 pub(super) async fn unknown_path(uri: Uri) -> ApiError {
     let error = route_not_found();

@@ -11,8 +11,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// A client with a verified credential, or an anonymous one.
 #[derive(Clone)]
-pub(in crate::gateway) struct AuthenticatedClient {
-    pub(in crate::gateway) client: Principal,
+pub(in crate::http) struct AuthenticatedClient {
+    pub(in crate::http) client: Principal,
     /// When a JWT expires, or a certificate leaves the cache. `None` for an API key or an anonymous client.
     pub(super) expires_at: Option<SystemTime>,
     /// Cancelled when the gateway reloads its clients or its JWT keys.
@@ -21,7 +21,7 @@ pub(in crate::gateway) struct AuthenticatedClient {
 
 impl AuthenticatedClient {
     /// A client without a credential.
-    pub(in crate::gateway) fn anonymous(rights: Rights) -> Self {
+    pub(in crate::http) fn anonymous(rights: Rights) -> Self {
         Self {
             client: Principal::anonymous(rights),
             expires_at: None,
@@ -35,7 +35,7 @@ impl AuthenticatedClient {
     }
 
     /// Waits until the client has to authenticate again.
-    pub(in crate::gateway) async fn expired(self) {
+    pub(in crate::http) async fn expired(self) {
         let expired = async {
             while let Some(expires_at) = self.expires_at {
                 let Ok(remaining) = expires_at.duration_since(SystemTime::now()) else {

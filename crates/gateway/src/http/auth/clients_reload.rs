@@ -8,14 +8,14 @@ use std::{path::PathBuf, sync::Arc};
 use parking_lot::Mutex;
 
 use super::{Authentication, ClientsFile, LoadedCredentials};
-use crate::gateway::{ReferencedFileError, file_reload::Reloadable, referenced_file};
+use crate::http::{ReferencedFileError, file_reload::Reloadable, referenced_file};
 
 /// How many polls in a row must read the same text.
 const MIN_EQUAL_READS: u64 = 3;
 
 /// Separate from the reload of the JWT keys, so that a mistake in one file does not hold back the other.
 #[derive(Clone)]
-pub(in crate::gateway) struct ClientsReload {
+pub(in crate::http) struct ClientsReload {
     authentication: Authentication,
     path: PathBuf,
     last_read: Arc<Mutex<RepeatedRead>>,
@@ -29,7 +29,7 @@ struct RepeatedRead {
 
 impl ClientsReload {
     /// Returns `None` if there is no clients file.
-    pub(in crate::gateway) fn new(authentication: Authentication) -> Option<Self> {
+    pub(in crate::http) fn new(authentication: Authentication) -> Option<Self> {
         Some(Self {
             path: authentication.0.credentials.clients.clone()?,
             authentication,
@@ -64,7 +64,7 @@ impl Reloadable for ClientsReload {
             return Ok(false);
         };
         // That is what a failed `command >clients.toml` or `echo "$(command)" >clients.toml` leaves behind.
-        if crate::text::trim(&text).is_empty() {
+        if fencegate::internal::text::trim(&text).is_empty() {
             let detail = "it is empty: to remove all clients, leave a comment in it, or send SIGHUP";
             return Err(ReferencedFileError::new(&self.path, detail));
         }

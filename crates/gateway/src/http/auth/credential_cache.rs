@@ -47,7 +47,7 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     use super::*;
-    use crate::gateway::auth::Rights;
+    use crate::http::auth::Rights;
 
     fn expiring(expires_at: SystemTime) -> AuthenticatedClient {
         AuthenticatedClient {

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use fencegate::internal::{problem::ApiError, text};
 use jsonwebtoken::{
     Algorithm, DecodingKey, Validation,
     errors::{Error, ErrorKind},
@@ -19,10 +20,7 @@ use x509_parser::pem::parse_x509_pem;
 use super::{
     AuthError, clients_file::ClientsFile, invalid_credential, jwks, principal::Principal, rights::Rights,
 };
-use crate::{
-    gateway::{ReferencedFileError, problem::ApiError, referenced_file},
-    text,
-};
+use crate::http::{ReferencedFileError, referenced_file};
 
 /// The minimum length of an HS256 secret, which is the length of the hash (RFC 7518, 3.2).
 const MIN_SECRET_LENGTH: usize = 32;

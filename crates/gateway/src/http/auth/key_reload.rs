@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use super::{AuthError, Authentication, JwtVerifier, LoadedCredentials};
-use crate::gateway::file_reload::Reloadable;
+use crate::http::file_reload::Reloadable;
 
 impl Reloadable for Authentication {
     const NAME: &str = "JWT keys";

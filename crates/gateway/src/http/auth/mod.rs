@@ -31,14 +31,11 @@ use std::{
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum_server::tls::TlsInfo;
+use fencegate::internal::problem::{ApiError, types::UNAUTHENTICATED};
 use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    ReferencedFileError,
-    problem::{ApiError, types::UNAUTHENTICATED},
-    referenced_file,
-};
+use super::{ReferencedFileError, referenced_file};
 use credential_cache::CredentialCache;
 use jwt::JwtVerifier;
 

@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use axum::{extract::FromRequestParts, http::request::Parts};
+use fencegate::{
+    FenceName,
+    internal::problem::{ApiError, types::FORBIDDEN},
+};
 
 use super::{ApiKeyId, AuthenticatedClient, Right, Rights};
-use crate::{
-    gateway::{
-        extract::PathFence,
-        problem::{ApiError, types::FORBIDDEN},
-    },
-    name::FenceName,
-};
+use crate::http::extract::PathFence;
 
 /// Name of clients that are not authenticated. No other client can have it.
 const ANONYMOUS_NAME: &str = "anonymous";
@@ -79,7 +77,7 @@ impl Principal {
     }
 
     /// Returns the id of the API key that the client has presented, if it has presented one.
-    pub(in crate::gateway) fn key_id(&self) -> Option<ApiKeyId> {
+    pub(in crate::http) fn key_id(&self) -> Option<ApiKeyId> {
         self.0.key_id
     }
 

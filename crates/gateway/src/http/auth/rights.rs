@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use fencegate::FenceName;
 use serde::{Deserialize, Deserializer, de::Error};
-
-use crate::name::FenceName;
 
 /// A right on a fence. None of them includes another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]

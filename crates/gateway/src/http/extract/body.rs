@@ -9,6 +9,10 @@ use axum::{
     http::header,
     response::Response,
 };
+use fencegate::internal::{
+    problem::{ApiError, types::*},
+    text,
+};
 use futures::StreamExt;
 use serde::{
     Deserialize, Deserializer,
@@ -21,12 +25,8 @@ use utoipa::{
 };
 
 use crate::{
-    gateway::{
-        Config, Gateway,
-        problem::{ApiError, types::*},
-    },
+    http::{Config, Gateway},
     store::ResultMemory,
-    text,
 };
 
 /// How far beyond its limit a rejected body is still read, and for how long. A client that is still sending
@@ -124,7 +124,7 @@ pub async fn count_response(gateway: &Gateway, response: Response) -> Result<Res
     ))
 }
 
-/// Reads a whole body of at most `limit` bytes, within [`Config::body_timeout`](crate::gateway::Config).
+/// Reads a whole body of at most `limit` bytes, within [`Config::body_timeout`](crate::http::Config).
 pub async fn read_body(
     gateway: &Gateway,
     body: Body,

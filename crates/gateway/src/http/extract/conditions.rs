@@ -6,12 +6,10 @@
 use std::{fmt::Write as _, time::SystemTime};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use fencegate::internal::problem::{ApiError, ProblemType, types::*};
 use httpdate::HttpDate;
 
-use crate::{
-    gateway::problem::{ApiError, ProblemType, types::*},
-    store::{Condition, StoreError, Version},
-};
+use crate::store::{Condition, StoreError, Version};
 
 /// A version that no record has.
 const NO_VERSION: Version = Version(0);

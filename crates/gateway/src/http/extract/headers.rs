@@ -3,8 +3,7 @@
 use std::fmt;
 
 use axum::http::{HeaderMap, HeaderName, header};
-
-use crate::gateway::problem::{ApiError, types::*};
+use fencegate::internal::problem::{ApiError, types::*};
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const MAX_KEY_LENGTH: usize = 255;

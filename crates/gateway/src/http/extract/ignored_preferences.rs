@@ -1,14 +1,13 @@
 //! The preferences of PostgREST that the gateway does not obey. A write is rejected only if ignoring one of
 //! them could change its result.
 
+use fencegate::internal::problem::{ApiError, types::HEADER_MALFORMED};
 use tokio::task::coop;
 
 use crate::{
-    gateway::{
-        Gateway,
-        problem::{ApiError, types::HEADER_MALFORMED},
-    },
-    store::{Operation, Resolution, RowChange, ServedOutline, rows::Members},
+    http::Gateway,
+    rows::Members,
+    store::{Operation, Resolution, RowChange, ServedOutline},
 };
 
 const UTC_NAMES: [&str; 4] = ["utc", "etc/utc", "gmt", "etc/gmt"];

@@ -6,14 +6,14 @@
 use std::borrow::Cow;
 
 use axum::{extract::FromRequestParts, http::request::Parts};
+use fencegate::{
+    FenceName, RecordKey,
+    internal::problem::{ApiError, types::*},
+};
 use percent_encoding::percent_decode_str;
 
 use super::query::NoQuery;
-use crate::{
-    gateway::problem::{ApiError, types::*},
-    name::{FenceName, RecordKey},
-    store::RowKey,
-};
+use crate::store::RowKey;
 
 pub const FENCES_PREFIX: &str = "/v1/fences/";
 const RECORDS_PREFIX: &str = "records/";

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, HeaderName};
+use fencegate::internal::problem::ApiError;
 
 use super::ignored_preferences::{IgnoredPreferences, unsupported};
-use crate::{gateway::problem::ApiError, store::Resolution};
+use crate::store::Resolution;
 
 pub const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 

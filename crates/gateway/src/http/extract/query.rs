@@ -4,13 +4,12 @@ use axum::{
     extract::{FromRequestParts, Query},
     http::request::Parts,
 };
+use fencegate::{
+    RecordKey,
+    internal::problem::{ApiError, types::*},
+};
 use serde::{Deserialize, de::DeserializeOwned};
 use utoipa::IntoParams;
-
-use crate::{
-    gateway::problem::{ApiError, types::*},
-    name::RecordKey,
-};
 
 /// The beginning of axum's error messages.
 const AXUM_ERROR_PREFIX: &str = "Failed to deserialize query string: ";

@@ -6,13 +6,11 @@
 use std::sync::Arc;
 
 use axum::extract::{FromRequest, Request};
+use fencegate::{Outcome, internal::problem::ApiError};
 use serde::Deserialize;
 
 use super::OptionalJson;
-use crate::{
-    fence::Outcome,
-    gateway::{Gateway, problem::ApiError},
-};
+use crate::http::Gateway;
 
 const UNREADABLE_BODY_ADVICE: &str = "The lease was not released, because the body may report a failure. \
     Send the release again without a body, and with ?failed=true if the work has failed";

@@ -1,14 +1,9 @@
 //! The headers with which PostgREST's clients choose a format or a schema. They are only checked.
 
 use axum::http::{HeaderMap, header};
+use fencegate::internal::problem::{ApiError, types::*};
 
-use crate::{
-    gateway::{
-        Gateway,
-        problem::{ApiError, types::*},
-    },
-    store::Served,
-};
+use crate::{http::Gateway, store::Served};
 
 /// Prefixes of the rejected media types: CSV, and PostgREST's own formats, such as a single object instead of
 /// a list. Any other type gets JSON.

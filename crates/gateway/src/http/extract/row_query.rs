@@ -3,13 +3,12 @@
 
 use std::collections::HashSet;
 
+use fencegate::internal::problem::ApiError;
+
 use super::query::{malformed_query, page_limit};
 use crate::{
-    gateway::problem::ApiError,
-    store::{
-        RowKey, RowQuery,
-        rows::{Filter, Predicate, SortColumn},
-    },
+    rows::{Filter, Predicate, SortColumn},
+    store::{RowKey, RowQuery},
 };
 
 /// The maximum number of filters in a query, and of values in one `in`.

@@ -1,14 +1,12 @@
 //! Bodies of requests for rows and functions.
 
 use axum::http::{HeaderMap, header};
+use fencegate::internal::problem::{ApiError, types::*};
 use serde_json::value::RawValue;
 use tokio::task::coop;
 
 use super::body::{BoundedList, malformed_body, without_surroundings};
-use crate::{
-    gateway::problem::{ApiError, types::*},
-    store::{Columns, RowBatch},
-};
+use crate::store::{Columns, RowBatch};
 
 /// The maximum number of rows in one request.
 const MAX_ROWS: usize = 100_000;

@@ -4,13 +4,15 @@ use axum::{
     extract::{FromRequestParts, OptionalFromRequestParts},
     http::{HeaderMap, request::Parts},
 };
-
-pub use crate::token_header::FENCING_TOKEN;
-use crate::{
-    problem::ApiError,
-    token::{Token, TokenError},
-    token_header::{read_text, required},
+use fencegate::{
+    Token, TokenError,
+    internal::{
+        problem::ApiError,
+        token_header::{read_text, required},
+    },
 };
+
+pub use fencegate::internal::token_header::FENCING_TOKEN;
 
 /// The token of a request.
 #[derive(Clone)]

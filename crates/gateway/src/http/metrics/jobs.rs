@@ -9,12 +9,12 @@ use metrics::{Key, Label, Recorder};
 use time::OffsetDateTime;
 
 use super::{METRIC_METADATA, definitions::JOB_LAST_SUCCESS};
-use crate::gateway::Gateway;
+use crate::http::Gateway;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Polls the database as long as the gateway runs, because most jobs do not pass through a gateway.
-pub(in crate::gateway) async fn monitor(gateway: Arc<Gateway>) {
+pub(in crate::http) async fn monitor(gateway: Arc<Gateway>) {
     let recorder = &gateway.telemetry.metrics.recorder;
     loop {
         for fence in &gateway.config.monitored_jobs {

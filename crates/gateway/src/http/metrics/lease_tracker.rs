@@ -2,15 +2,14 @@
 
 use std::collections::HashMap;
 
+use fencegate::{FenceName, internal::clock::Moment};
 use metrics::Histogram;
 use parking_lot::Mutex;
-
-use crate::{clock::Moment, name::FenceName};
 
 const MAX_TRACKED_LEASES: usize = 100_000;
 
 /// Tracks leases until they end or their deadline passes. Another gateway may have renewed a lease meanwhile.
-pub(in crate::gateway) struct LeaseTracker {
+pub(in crate::http) struct LeaseTracker {
     hold_seconds: Histogram,
     leases: Mutex<HashMap<FenceName, TrackedLease>>,
 }
@@ -32,11 +31,11 @@ impl LeaseTracker {
     }
 
     /// A repeated acquisition counts from the first one.
-    pub(in crate::gateway) fn acquired(&self, fence: &FenceName, number: i64, deadline: Moment) {
+    pub(in crate::http) fn acquired(&self, fence: &FenceName, number: i64, deadline: Moment) {
         self.extend(fence, number, Some(Moment::now()), deadline);
     }
 
-    pub(in crate::gateway) fn renewed(&self, fence: &FenceName, number: i64, deadline: Moment) {
+    pub(in crate::http) fn renewed(&self, fence: &FenceName, number: i64, deadline: Moment) {
         self.extend(fence, number, None, deadline);
     }
 
@@ -57,21 +56,21 @@ impl LeaseTracker {
     }
 
     /// Removes a lease that was released.
-    pub(in crate::gateway) fn released(&self, fence: &FenceName, number: i64) {
+    pub(in crate::http) fn released(&self, fence: &FenceName, number: i64) {
         if let Some(acquired_at) = self.lost(fence, number) {
             self.hold_seconds.record(acquired_at.elapsed());
         }
     }
 
     /// Removes a lease that was lost. Returns when it was acquired.
-    pub(in crate::gateway) fn lost(&self, fence: &FenceName, number: i64) -> Option<Moment> {
+    pub(in crate::http) fn lost(&self, fence: &FenceName, number: i64) -> Option<Moment> {
         let mut leases = self.leases.lock();
         leases.get(fence).filter(|lease| lease.number == number)?;
         leases.remove(fence)?.acquired_at
     }
 
     /// Removes the lease of a fence.
-    pub(in crate::gateway) fn force_released(&self, fence: &FenceName) {
+    pub(in crate::http) fn force_released(&self, fence: &FenceName) {
         self.leases.lock().remove(fence);
     }
 

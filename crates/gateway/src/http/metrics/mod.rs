@@ -17,12 +17,16 @@ use std::{
 };
 
 use axum::http::Method;
+use fencegate::{
+    RefusalReason,
+    internal::problem::{ProblemType, types::PROBLEM_TYPES},
+};
 use metrics::{Counter, Histogram, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 use parking_lot::RwLock;
 
-use super::{Gateway, problem::ProblemType};
-use crate::{error::RefusalReason, gateway::problem::types::PROBLEM_TYPES, store::BatchStats};
+use super::Gateway;
+use crate::store::BatchStats;
 use definitions::*;
 pub use definitions::{METRICS, Metric, MetricKind};
 use lease_tracker::LeaseTracker;
@@ -274,7 +278,7 @@ impl Gateway {
             .saturating_sub(self.lease_waiters.available_permits());
         metrics.set(&LEASES, &[], metrics.leases.count());
         metrics.set(&WAITING, &[], waiting);
-        metrics.set(&QUEUED, &[], self.locks.admission.queue_length());
+        metrics.set(&QUEUED, &[], self.locks.admission_queue_length());
         metrics.set(&BATCH_QUEUE, &[], load.queued_writes);
         metrics.set(&STORE_CONNECTIONS, &["busy"], load.busy_connections);
         metrics.set(&STORE_CONNECTIONS, &["idle"], load.idle_connections);

@@ -4,7 +4,7 @@
 //! credential, a token or a value.
 //!
 //! Errors are always logged, but successful requests are sampled. Beyond
-//! [`Config::log_lines`](crate::gateway::Config) a second, one in [`SAMPLE_INTERVAL`] is logged, together
+//! [`Config::log_lines`](crate::http::Config) a second, one in [`SAMPLE_INTERVAL`] is logged, together
 //! with the number of skipped lines. Each API key in use still gets a line every [`KEY_INTERVAL`], or an
 //! operator could take a rare client's key for an unused one.
 
@@ -18,18 +18,15 @@ use axum::{
     extract::{MatchedPath, Request},
     http::{HeaderMap, HeaderName, Method},
 };
+use fencegate::{FenceName, internal::problem::ApiError};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use crate::{
-    gateway::{
-        api::is_probe,
-        auth::{ApiKeyId, Principal},
-        extract::path,
-        metrics::Metrics,
-        problem::ApiError,
-    },
-    name::FenceName,
+use crate::http::{
+    api::is_probe,
+    auth::{ApiKeyId, Principal},
+    extract::path,
+    metrics::Metrics,
 };
 
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -38,7 +35,7 @@ const SAMPLE_INTERVAL: u64 = 100;
 const KEY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Logs and counts the requests of a gateway.
-pub(in crate::gateway) struct AccessLog {
+pub(in crate::http) struct AccessLog {
     metrics: Arc<Metrics>,
     sampler: LogSampler,
     /// When each API key was last exempted from sampling.
@@ -47,7 +44,7 @@ pub(in crate::gateway) struct AccessLog {
 
 impl AccessLog {
     /// `max_lines`: how many successful requests a second are logged before sampling begins.
-    pub(in crate::gateway) fn new(metrics: Arc<Metrics>, max_lines: u32) -> Arc<Self> {
+    pub(in crate::http) fn new(metrics: Arc<Metrics>, max_lines: u32) -> Arc<Self> {
         Arc::new(Self {
             metrics,
             sampler: LogSampler::new(max_lines, SAMPLE_INTERVAL),
@@ -184,7 +181,7 @@ fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Decides which of many similar events are logged.
-pub(in crate::gateway) struct LogSampler {
+pub(in crate::http) struct LogSampler {
     /// Lines a second before sampling begins.
     max_lines: u64,
     /// Beyond `max_lines`, one event in this many is logged.
@@ -202,7 +199,7 @@ struct EventCounts {
 }
 
 impl LogSampler {
-    pub(in crate::gateway) fn new(max_lines: u32, sample_interval: u64) -> Self {
+    pub(in crate::http) fn new(max_lines: u32, sample_interval: u64) -> Self {
         Self {
             max_lines: max_lines.into(),
             sample_interval,
@@ -216,7 +213,7 @@ impl LogSampler {
 
     /// Counts an event. If it should be logged, returns how many events were skipped since the last line.
     /// Otherwise returns `None`.
-    pub(in crate::gateway) fn next(&self) -> Option<u64> {
+    pub(in crate::http) fn next(&self) -> Option<u64> {
         let now = Instant::now();
         let mut counts = self.counts.lock();
         if now >= counts.period_end {

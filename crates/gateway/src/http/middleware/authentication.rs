@@ -7,12 +7,12 @@ use axum::{
     http::header,
 };
 use axum_server::tls::TlsInfo;
+use fencegate::internal::problem::ApiError;
 
-use crate::gateway::{
+use crate::http::{
     Gateway,
     api::{LIVEZ_PATH, METRICS_PATH, READYZ_PATH},
     auth::{AuthenticatedClient, Principal, Rights},
-    problem::ApiError,
 };
 
 /// Authenticates the client of a request, and adds the [`AuthenticatedClient`] to the request. Rejects a

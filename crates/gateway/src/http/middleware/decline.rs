@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use crate::gateway::{Gateway, extract::discard};
+use crate::http::{Gateway, extract::discard};
 
 const MAY_DECLINE: HeaderName = HeaderName::from_static("fencegate-may-decline");
 

@@ -19,10 +19,11 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use fencegate::internal::problem::ApiError;
 use futures::FutureExt;
 use tracing::Instrument;
 
-use super::{Gateway, api::is_probe, auth::Principal, extract::count_response, problem::ApiError};
+use super::{Gateway, api::is_probe, auth::Principal, extract::count_response};
 use access_log::REQUEST_ID;
 use authentication::authenticate;
 
@@ -112,7 +113,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::gateway::Config;
+    use crate::http::Config;
 
     #[tokio::test]
     async fn panics_are_internal_errors() {
@@ -121,7 +122,7 @@ mod tests {
         }
         let folder = tempfile::tempdir().unwrap();
         let url = format!("sqlite:{}", folder.path().join("store.db").display());
-        let (locks, store) = crate::connect::open(&url, None).await.unwrap();
+        let (locks, store) = crate::open(&url, None).await.unwrap();
         let gateway = Arc::new(Gateway::new(locks, store, Config::default(), true));
         let router = Router::new()
             .route("/", get(panicking))

@@ -14,14 +14,12 @@ use axum::{
     extract::Request,
     http::{HeaderValue, header, uri::Authority},
 };
+use fencegate::internal::problem::{ApiError, types::*};
 
-use crate::gateway::{
-    GatewayUrl,
-    problem::{ApiError, types::*},
-};
+use crate::http::GatewayUrl;
 
 /// The host names and the origin of this gateway.
-pub(in crate::gateway) struct OwnOrigin {
+pub(in crate::http) struct OwnOrigin {
     /// Whether the gateway listens on a loopback address, so that its host names are those of this machine.
     is_loopback: bool,
     advertised: Option<Origin>,
@@ -37,7 +35,7 @@ struct Origin {
 }
 
 impl OwnOrigin {
-    pub(in crate::gateway) fn new(is_loopback: bool, advertised: Option<&GatewayUrl>) -> Self {
+    pub(in crate::http) fn new(is_loopback: bool, advertised: Option<&GatewayUrl>) -> Self {
         let advertised = advertised.and_then(|url| url::Url::parse(url.as_str()).ok());
         Self {
             is_loopback,
@@ -46,7 +44,7 @@ impl OwnOrigin {
     }
 
     /// Refuses a host name that is not this machine's, if the gateway listens on loopback.
-    pub(in crate::gateway) fn check_host(&self, request: &Request) -> Result<(), ApiError> {
+    pub(in crate::http) fn check_host(&self, request: &Request) -> Result<(), ApiError> {
         let is_own = |host: Option<&str>| match host {
             // Only programs leave it empty. Browsers never do.
             Some("") => true,
@@ -64,7 +62,7 @@ impl OwnOrigin {
     }
 
     /// Refuses requests of pages of other sites.
-    pub(in crate::gateway) fn check_origin(&self, request: &Request) -> Result<(), ApiError> {
+    pub(in crate::http) fn check_origin(&self, request: &Request) -> Result<(), ApiError> {
         let is_own = |value: &HeaderValue| {
             let Some(origin) = value.to_str().ok().and_then(Origin::parse) else {
                 return false;

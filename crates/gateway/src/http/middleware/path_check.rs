@@ -5,12 +5,11 @@
 //! only if the client repeats its path in a header.
 
 use axum::extract::Request;
-use percent_encoding::percent_decode;
-
-use crate::{
-    gateway::problem::{ApiError, types::PATH_CHANGED},
+use fencegate::internal::{
     http_api::SENT_PATH,
+    problem::{ApiError, types::PATH_CHANGED},
 };
+use percent_encoding::percent_decode;
 
 pub(super) fn check(request: &Request) -> Result<(), ApiError> {
     let Some(sent) = request.headers().get(SENT_PATH) else {

@@ -4,10 +4,10 @@
 //! they can be exported, and the span of a request is a child of the client's span.
 
 use axum::http::HeaderMap;
+use fencegate::{SPAN_TARGET, internal::problem::ApiError};
 use tracing::{Span, field::Empty};
 
 use super::access_log::AccessLogEntry;
-use crate::{SPAN_TARGET, gateway::problem::ApiError};
 
 /// Creates the span of a request.
 pub(super) fn request_span(entry: &AccessLogEntry, headers: &HeaderMap) -> Span {

@@ -21,7 +21,7 @@ use axum::{
 use http_body::{Frame, SizeHint};
 use tokio::runtime::Handle;
 
-use crate::gateway::extract::discard;
+use crate::http::extract::discard;
 
 /// How much of a body is read and discarded.
 const MAX_LENGTH: usize = 64 * 1024;

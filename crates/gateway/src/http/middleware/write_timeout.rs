@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 const MAX_FRAME_LENGTH: usize = 16 * 1024;
 
 /// Returns a connection with a timeout for writes that make no progress. Idle connections are not affected.
-pub(in crate::gateway) fn limit_writes(
+pub(in crate::http) fn limit_writes(
     stream: TcpStream,
     timeout: Duration,
 ) -> Pin<Box<TimeoutStream<TcpStream>>> {

@@ -13,15 +13,13 @@ pub(super) mod responses;
 
 use std::sync::Arc;
 
+use fencegate::internal::http_api::{ProblemDetails, WrittenRow};
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::Gateway;
-use crate::{
-    http_api::{ProblemDetails, WrittenRow},
-    store::WrittenRows,
-};
+use crate::store::WrittenRows;
 
 #[derive(OpenApi)]
 #[openapi(

@@ -1,5 +1,6 @@
 //! Parameters that several requests have in common.
 
+use fencegate::{FenceName, RecordKey};
 use utoipa::{
     IntoParams,
     openapi::{
@@ -9,15 +10,13 @@ use utoipa::{
     },
 };
 
-use crate::name::{FenceName, RecordKey};
-
 const LEASE_TOKEN: &str = "^[1-9][0-9]{0,18}-[0-9a-f]{32}$";
 const ANY_TOKEN: &str = "^[1-9][0-9]{0,18}(-[0-9a-f]{32})?$";
 const READ_VERSION: &str = r#"^(\*|(W/)?"[0-9]+")$"#;
 
 macro_rules! parameters {
     ($($name:ident: [$($parameter:expr),*];)*) => {$(
-        pub(in crate::gateway) struct $name;
+        pub(in crate::http) struct $name;
 
         impl IntoParams for $name {
             fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use fencegate::internal::problem::types::*;
 use utoipa::{
     IntoResponses,
     openapi::{
         Content, HeaderBuilder, ObjectBuilder, Ref, RefOr, Response, ResponseBuilder, Type, schema::Schema,
     },
 };
-
-use crate::gateway::problem::types::*;
 
 /// The problems of all requests.
 const COMMON_PROBLEMS: &[ProblemType] = &[INTERNAL, ORIGIN_NOT_ALLOWED, HOST_NOT_ALLOWED];
@@ -61,7 +60,7 @@ const ROW_PROBLEMS: &[ProblemType] = &[
 
 macro_rules! responses {
     ($($request:ident: $($problems:expr),*;)*) => {$(
-        pub(in crate::gateway) struct $request;
+        pub(in crate::http) struct $request;
 
         impl IntoResponses for $request {
             fn responses() -> BTreeMap<String, RefOr<Response>> {

@@ -2,6 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use fencegate::{
+    DatabaseError, FenceName, RecordKey, Refusal, RefusalReason,
+    internal::{database::postgres::column, token::TokenDigest},
+};
 use sqlx::{
     Postgres, Row,
     postgres::{PgArguments, PgRow},
@@ -9,13 +13,7 @@ use sqlx::{
 };
 
 use super::queued_write::{Blocker, QueuedWrite};
-use crate::{
-    database::{DatabaseError, postgres::column},
-    error::{Refusal, RefusalReason},
-    name::{FenceName, RecordKey},
-    store::{Change, Condition, StoreError, Value, Version, Write, WriteResult},
-    token::TokenDigest,
-};
+use crate::store::{Change, Condition, StoreError, Value, Version, Write, WriteResult};
 
 /// Writes of one batch by record, in the order of fences and keys, in which rows are locked.
 pub(super) struct Batch {

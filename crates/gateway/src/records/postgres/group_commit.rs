@@ -14,6 +14,10 @@ use std::{
     time::Duration,
 };
 
+use fencegate::{
+    DatabaseError, PrimaryPool, SPAN_TARGET,
+    internal::database::postgres::{PgSession, WRITE_MAX_IDLE_WITHOUT_PING},
+};
 use futures::FutureExt;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
@@ -25,14 +29,7 @@ use super::{
     batch::{Batch, BatchAnswer},
     queued_write::{Blocker, QueuedWrite},
 };
-use crate::{
-    SPAN_TARGET,
-    database::{
-        DatabaseError,
-        postgres::{PgSession, PrimaryPool, WRITE_MAX_IDLE_WITHOUT_PING},
-    },
-    store::{BatchObserver, BatchStats, StoreError, Write, WriteResult},
-};
+use crate::store::{BatchObserver, BatchStats, StoreError, Write, WriteResult};
 
 /// The most writes in a batch.
 const MAX_BATCH_WRITES: usize = 512;

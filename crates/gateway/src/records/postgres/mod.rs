@@ -7,37 +7,35 @@
 //! its lock timeout is shorter than Postgres' default `deadlock_timeout`.
 
 mod batch;
-pub(super) mod group_commit;
+pub(crate) mod group_commit;
 mod queued_write;
 
 use std::collections::BTreeMap;
 
+use fencegate::{DatabaseError, internal::database::postgres::column};
 use sqlx::Row;
 
-use super::request::{
-    request_session::RequestSession,
-    statement::{Parameters, classify_own, enter_fences},
-};
 use crate::{
-    database::{DatabaseError, postgres::column},
-    store::{
-        StoreError, Transaction, Value, Version, WriteResult,
+    request::{
+        request_session::RequestSession,
+        statement::{Parameters, classify_own, enter_fences},
         transaction::{RecordId, RecordState},
     },
+    store::{StoreError, Transaction, Value, Version, WriteResult},
 };
 
 /// The settings of a transaction while it writes records. They make the planner use the primary key, even if
 /// the table has just grown and its statistics are outdated.
-pub(super) const SETTINGS: &str =
+pub(crate) const SETTINGS: &str =
     "set local search_path = pg_catalog, pg_temp; set local enable_seqscan = off;
     set local enable_hashjoin = off; set local enable_mergejoin = off";
 
 /// Undoes [`SETTINGS`], before the user's tables are written.
-pub(super) const RESET_SETTINGS: &str = "set local search_path = default; set local enable_seqscan = default;
+pub(crate) const RESET_SETTINGS: &str = "set local search_path = default; set local enable_seqscan = default;
     set local enable_hashjoin = default; set local enable_mergejoin = default";
 
 /// Enters the fences of a transaction and writes its records. Returns one result for each write of a record.
-pub(super) async fn write(
+pub(crate) async fn write(
     session: &mut RequestSession,
     transaction: &Transaction,
 ) -> Result<Vec<WriteResult>, StoreError> {

@@ -1,12 +1,9 @@
 //! A write of a record in the queue of group commit.
 
+use fencegate::{DatabaseError, FenceName, RecordKey};
 use tokio::{sync::oneshot, time::Instant};
 
-use crate::{
-    database::DatabaseError,
-    name::{FenceName, RecordKey},
-    store::{Change, StoreError, Write, WriteResult},
-};
+use crate::store::{Change, StoreError, Write, WriteResult};
 
 const BUSY: &str = "the token was being replaced, or other writers had locked the record";
 

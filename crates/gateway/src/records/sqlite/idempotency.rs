@@ -1,15 +1,13 @@
 //! Idempotency keys, in the transaction of their write. No key is ever in flight, because the file has one
 //! writer at a time.
 
+use fencegate::{DatabaseError, SqliteFile};
 use sqlx::SqliteConnection;
 
 use super::now;
 use crate::{
-    database::{DatabaseError, sqlite::SqliteFile},
-    store::{
-        IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult,
-        idempotency::replay,
-    },
+    request::idempotency_key::replay,
+    store::{IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult},
 };
 
 /// Inserts the key, or returns the answer that is stored under it.

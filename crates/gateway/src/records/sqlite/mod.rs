@@ -6,16 +6,13 @@ mod transaction;
 use std::{fmt, path::PathBuf};
 
 use async_trait::async_trait;
+use fencegate::{DatabaseError, FenceName, RecordKey, SqliteFile};
 use sqlx::{Row, sqlite::SqliteRow};
 use time::OffsetDateTime;
 
-use super::{
+use crate::store::{
     IdempotencyKey, Record, RecordInfo, RowStore, Store, StoreError, StoreLoad, Transaction,
     TransactionOutcome, Value, Version,
-};
-use crate::{
-    database::{DatabaseError, sqlite::SqliteFile},
-    name::{FenceName, RecordKey},
 };
 
 /// The records in an SQLite file.

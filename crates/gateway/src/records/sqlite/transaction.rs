@@ -2,20 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use fencegate::{
+    DatabaseError, Error, SqliteFile,
+    internal::{
+        fence::sqlite::{fenced_transaction::enter, schedule},
+        token::TokenDigest,
+    },
+};
 use sqlx::SqliteConnection;
 use time::OffsetDateTime;
 
 use super::{idempotency, now};
 use crate::{
-    database::DatabaseError,
-    database::sqlite::SqliteFile,
-    error::Error,
-    fence::sqlite::{fenced_transaction::enter, schedule},
+    request::transaction::{RecordId, RecordState},
     store::{
         IdempotencyKey, Operation, StoreError, Transaction, TransactionOutcome, Value, Version, WriteResult,
-        transaction::{RecordId, RecordState},
     },
-    token::TokenDigest,
 };
 
 /// Runs a transaction: all of its operations, or none.

@@ -14,6 +14,7 @@ mod statement;
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
+use fencegate::{DatabaseError, FenceName, SPAN_TARGET, internal::database::postgres::column};
 use parking_lot::Mutex;
 use sqlx::{AssertSqlSafe, Row};
 use tokio::time::Instant;
@@ -25,39 +26,36 @@ use self::{
 };
 use super::{Definitions, classify, failure::malformed_result, returned_row::ReturnedRow};
 use crate::{
-    SPAN_TARGET,
-    database::{DatabaseError, postgres::column},
-    name::FenceName,
+    request::{
+        caller::Caller,
+        connection_share::ConnectionPermit,
+        idempotency::RequestKey,
+        request_session::RequestSession,
+        runner::{Prepared, Request, Runner},
+    },
     store::{
         BatchObserver, BatchStats, Operation, Served, StoreError, Table, Transaction, TransactionOutcome,
-        postgres::request::{
-            caller::Caller,
-            connection_share::ConnectionPermit,
-            idempotency::RequestKey,
-            request_session::RequestSession,
-            runner::{Prepared, Request, Runner},
-        },
     },
 };
 
 #[derive(Default)]
-pub(in crate::store::postgres) struct RowBatches {
+pub(crate) struct RowBatches {
     queue: Mutex<RowQueue>,
     observer: OnceLock<BatchObserver>,
 }
 
 impl RowBatches {
     /// Sets the observer of batches, unless there is one.
-    pub(in crate::store::postgres) fn observe(&self, observer: BatchObserver) {
+    pub(crate) fn observe(&self, observer: BatchObserver) {
         let _ = self.observer.set(observer);
     }
 
-    pub(in crate::store::postgres) fn queued_writes(&self) -> usize {
+    pub(crate) fn queued_writes(&self) -> usize {
         self.queue.lock().len()
     }
 
     /// Executes a transaction in a batch if it can, and otherwise as the request `alone`.
-    pub(in crate::store::postgres) async fn execute(
+    pub(crate) async fn execute(
         &self,
         runner: &Runner,
         transaction: &Transaction,

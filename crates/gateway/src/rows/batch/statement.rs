@@ -6,20 +6,18 @@
 //! The triggers of a protected table accept a row of any fence whose token the batch has. So the statement
 //! itself keeps each write to the rows of its own fence.
 
-use crate::store::{
-    Condition, RowChange, RowKey, RowOperation, Transaction,
-    postgres::{
-        request::{
-            idempotency::RequestKey,
-            statement::{RequestRejection, all_of},
-        },
-        rows::{
-            Definitions,
-            builder::{ROW_VERSION, Scope, StatementBuilder},
-            returned_row,
-            row_request::{RowRequest, meets_condition},
-        },
+use crate::{
+    request::{
+        idempotency::RequestKey,
+        statement::{RequestRejection, all_of},
     },
+    rows::{
+        Definitions,
+        builder::{ROW_VERSION, Scope, StatementBuilder},
+        returned_row,
+        row_request::{RowRequest, meets_condition},
+    },
+    store::{Condition, RowChange, RowKey, RowOperation, Transaction},
 };
 
 /// One write, as its batch needs it.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use sqlx::Row;
 
-use crate::store::postgres::{
+use crate::{
     request::request_session::RequestSession,
     rows::catalog::{TableDefinition, UniqueIndex, UniqueIndexKind},
 };

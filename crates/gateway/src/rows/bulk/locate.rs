@@ -4,16 +4,13 @@
 //! gets the original error, because a prefix can also fail for other reasons, such as a reference to a later
 //! row.
 
+use fencegate::internal::database::SqlState;
+
 use super::{BEGIN_STATEMENT, Bulk, BulkError, in_row};
 use crate::{
-    database::SqlState,
-    store::{
-        StoreError,
-        postgres::{
-            request::statement::RequestRejection,
-            rows::{FIRE_DEFERRED_TRIGGERS, RowWriter, failure},
-        },
-    },
+    request::statement::RequestRejection,
+    rows::{FIRE_DEFERRED_TRIGGERS, RowWriter, failure},
+    store::StoreError,
 };
 
 /// What happened when some of the rows were written again.
@@ -26,11 +23,7 @@ enum Replay {
 
 impl<'a> RowWriter<'a> {
     /// Returns the error for the caller, with its row and column if they can be found.
-    pub(in crate::store::postgres::rows) async fn explain(
-        &mut self,
-        bulk: &Bulk<'a>,
-        error: sqlx::Error,
-    ) -> StoreError {
+    pub(in crate::rows) async fn explain(&mut self, bulk: &Bulk<'a>, error: sqlx::Error) -> StoreError {
         let Some(index) = self.locate(bulk, &error).await else {
             return failure::classify(error);
         };

@@ -16,6 +16,7 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
+use fencegate::internal::database::SqlState;
 use sqlx::{Row, postgres::PgRow};
 use tokio::task::coop;
 
@@ -32,11 +33,8 @@ use super::{
     generated_fence::{FenceInputs, OmittedInput},
 };
 use crate::{
-    database::SqlState,
-    store::{
-        BulkOperation, Resolution, StoreError, WriteResult, WrittenRows,
-        postgres::request::statement::{RequestRejection, all_of},
-    },
+    request::statement::{RequestRejection, all_of},
+    store::{BulkOperation, Resolution, StoreError, WriteResult, WrittenRows},
 };
 
 /// Sets a savepoint, so that the next statement can be rolled back alone.
@@ -44,7 +42,7 @@ const BEGIN_STATEMENT: &str = "savepoint bulk_statement";
 
 /// The statements that follow `begin` and the claim of any idempotency key. They require a durable commit,
 /// because an upsert that changes nothing may rely on an earlier commit that no standby has received yet.
-pub(in crate::store::postgres) const BEGIN_BULK: [&str; 4] = [
+pub(crate) const BEGIN_BULK: [&str; 4] = [
     "select fencegate.require_durable_commit()",
     RESET_CONFLICTS,
     "savepoint bulk",
@@ -74,14 +72,14 @@ impl From<sqlx::Error> for BulkError {
 }
 
 /// A bulk write whose rows for the first statement are already encoded.
-pub(in crate::store::postgres) struct PreparedBulk<'a> {
+pub(crate) struct PreparedBulk<'a> {
     bulk: Bulk<'a>,
     indexes: Vec<usize>,
     first: RowSource<'a>,
 }
 
 impl<'a> PreparedBulk<'a> {
-    pub(in crate::store::postgres) async fn new(
+    pub(crate) async fn new(
         definitions: &'a Definitions,
         operation: &'a BulkOperation,
         returns_rows: bool,
@@ -105,7 +103,7 @@ impl<'a> PreparedBulk<'a> {
 
 impl<'a> RowWriter<'a> {
     /// Writes all rows, after [`BEGIN_BULK`].
-    pub(in crate::store::postgres) async fn write_bulk(
+    pub(crate) async fn write_bulk(
         &mut self,
         PreparedBulk { bulk, indexes, first }: PreparedBulk<'a>,
     ) -> Result<WriteResult, StoreError> {

@@ -6,7 +6,7 @@
 use sqlx::Row;
 
 use super::{Bulk, BulkError, source::RowSource};
-use crate::store::postgres::rows::{RowWriter, builder::StatementBuilder, defaults};
+use crate::rows::{RowWriter, builder::StatementBuilder, defaults};
 
 impl<'a> RowWriter<'a> {
     /// Returns the indexes of those rows that must begin a new statement, in their order. It misses keys that

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use tokio::task::coop;
 
 use super::in_row;
-use crate::store::{
-    RowBatch, StoreError,
-    postgres::rows::{
+use crate::{
+    rows::{
         builder::{ColumnValue, Scope, StatementBuilder},
         generated_fence::FenceInputs,
     },
+    store::{RowBatch, StoreError},
 };
 
 pub(super) struct RowSource<'a> {

@@ -7,12 +7,10 @@
 //! In all fragments, `t` is a row of the table, and `s` is a row of the [`RowSource`].
 
 use super::{Bulk, skipped_rows::SkipCheck, source::RowSource};
-use crate::store::{
-    Resolution,
-    postgres::{
-        request::statement::{RequestRejection, Statement, all_of},
-        rows::{builder::StatementBuilder, catalog::TableDefinition, defaults::Defaults},
-    },
+use crate::{
+    request::statement::{RequestRejection, Statement, all_of},
+    rows::{builder::StatementBuilder, catalog::TableDefinition, defaults::Defaults},
+    store::Resolution,
 };
 
 /// Resets the count of the rows that `on conflict` updates or checks. The count is kept in a setting, because

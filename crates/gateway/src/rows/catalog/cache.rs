@@ -5,15 +5,12 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres as database};
 use parking_lot::Mutex;
 use sqlx::Row;
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 
 use super::fingerprint::Fingerprint;
-use crate::database::{
-    DatabaseError,
-    postgres::{self as database, PrimaryPool},
-};
 
 /// How long a definition is used before it is confirmed again. While one request does that, the others may
 /// use the definition for as long again.

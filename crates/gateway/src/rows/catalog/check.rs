@@ -2,18 +2,16 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use fencegate::{DatabaseError, internal::database::postgres as database};
 use sqlx::{AssertSqlSafe, Row};
 
 use super::{Catalog, FunctionDefinition, ServedObjects, TableDefinition};
-use crate::{
-    database::{DatabaseError, postgres as database},
-    store::{FindingEffect, Function, FunctionFence, ServedFinding, StoreError, Table, TableFence},
-};
+use crate::store::{FindingEffect, Function, FunctionFence, ServedFinding, StoreError, Table, TableFence};
 
 impl Catalog {
     /// Checks whether these tables and functions can be served together, and returns all findings. The first
     /// call also sets `served`, against which later reads of a table's definition are checked.
-    pub(in crate::store::postgres) async fn check(
+    pub(crate) async fn check(
         &self,
         tables: &[Arc<Table>],
         functions: &[Arc<Function>],

@@ -2,45 +2,39 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use fencegate::FenceName;
+
 use super::{FunctionDefinition, TableDefinition};
 use crate::{
-    name::FenceName,
-    store::{
-        FenceSetting, Function, Reader, Served, Table,
-        postgres::request::{caller::Caller, request_session::TimeSettings},
-    },
+    request::{caller::Caller, request_session::TimeSettings},
+    store::{FenceSetting, Function, Reader, Served, Table},
 };
 
 /// The definitions of one request, by the names that requests use.
 #[derive(Default, PartialEq)]
-pub(in crate::store::postgres) struct Definitions {
+pub(crate) struct Definitions {
     pub(super) tables: BTreeMap<String, Arc<TableDefinition>>,
     pub(super) functions: BTreeMap<String, Arc<FunctionDefinition>>,
     pub(super) fence_setting: Option<FenceSetting>,
 }
 
 impl Definitions {
-    pub(in crate::store::postgres::rows) fn table(&self, table: &Table) -> &TableDefinition {
+    pub(in crate::rows) fn table(&self, table: &Table) -> &TableDefinition {
         &self.tables[&table.name]
     }
 
-    pub(in crate::store::postgres::rows) fn function(&self, function: &Function) -> &FunctionDefinition {
+    pub(in crate::rows) fn function(&self, function: &Function) -> &FunctionDefinition {
         &self.functions[&function.name]
     }
 
     /// Returns whether the catalog proves that a request which writes these tables runs no code of the
     /// user's.
-    pub(in crate::store::postgres) fn has_plain_writes(&self) -> bool {
+    pub(crate) fn has_plain_writes(&self) -> bool {
         self.functions.is_empty() && self.tables.values().all(|table| table.has_plain_writes)
     }
 
     /// Returns for whom an operation on a table or a function runs.
-    pub(in crate::store::postgres) fn caller(
-        &self,
-        client: &str,
-        fence: &FenceName,
-        served: Served<'_>,
-    ) -> Caller {
+    pub(crate) fn caller(&self, client: &str, fence: &FenceName, served: Served<'_>) -> Caller {
         let tenant = self
             .prefix(served)
             .and_then(|prefix| fence.as_str().strip_prefix(prefix));
@@ -52,11 +46,7 @@ impl Definitions {
     }
 
     /// Returns for whom a read runs, unless it is plain.
-    pub(in crate::store::postgres::rows) fn caller_of_read(
-        &self,
-        reader: Reader<'_>,
-        table: &Table,
-    ) -> Option<Caller> {
+    pub(in crate::rows) fn caller_of_read(&self, reader: Reader<'_>, table: &Table) -> Option<Caller> {
         let is_plain = self.table(table).has_plain_reads;
         (!is_plain).then(|| self.caller(reader.client, reader.fence, Served::Table(table)))
     }
@@ -70,14 +60,14 @@ impl Definitions {
     }
 
     /// Returns whether the write of one row of this table can check all of its effects in the same statement.
-    pub(in crate::store::postgres) fn is_self_contained(&self, table: &Table) -> bool {
+    pub(crate) fn is_self_contained(&self, table: &Table) -> bool {
         let table = self.table(table);
         table.has_plain_writes && !table.has_late_effects && !table.has_citus
     }
 
     /// Returns the session's time zone and date style, or `None` if the request uses no table and no
     /// function.
-    pub(in crate::store::postgres) fn time_settings(&self) -> Option<&TimeSettings> {
+    pub(crate) fn time_settings(&self) -> Option<&TimeSettings> {
         let of_tables = self.tables.values().map(|table| &table.types);
         let mut types = of_tables.chain(self.functions.values().map(|function| &function.types));
         types.next().map(|types| &types.locale.time_settings)

@@ -1,6 +1,6 @@
 //! The fingerprint of a definition, which tells whether the catalog has changed since it was read.
 
-use crate::store::postgres::request::statement::{RequestRejection, constant};
+use crate::request::statement::{RequestRejection, constant};
 
 /// The arguments of `fencegate.definition_hash` as the texts of arrays, and its result.
 #[derive(serde::Deserialize)]
@@ -15,7 +15,7 @@ pub(super) struct Fingerprint {
 
 /// Conditions that reject a statement if its table has changed in any way.
 #[derive(PartialEq)]
-pub(in crate::store::postgres::rows) struct DefinitionChecks {
+pub(in crate::rows) struct DefinitionChecks {
     /// Costs nothing, because Postgres evaluates it when it plans the statement.
     pub before_write: String,
     /// For the table's types and functions, whose change outdates no plan.

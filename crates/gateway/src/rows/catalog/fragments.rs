@@ -1,13 +1,13 @@
 //! The parts of statements that depend only on a table's definition. They are built with the definition, and
 //! not for each request. As in all statements, `t` is a row.
 
-use crate::store::postgres::{
+use crate::{
     request::statement::{RequestRejection, all_of, constant},
     rows::types::{Type, TypeOid, Types},
 };
 
 #[derive(PartialEq)]
-pub(in crate::store::postgres::rows) struct TableFragments {
+pub(in crate::rows) struct TableFragments {
     /// A condition that rejects a write if the table has just become a partition, whose new parent may be
     /// served under another fence. It also does so if a plain table has got new code. Postgres evaluates the
     /// condition only when it plans the statement, and plans again after each change of the table.
@@ -19,7 +19,7 @@ pub(in crate::store::postgres::rows) struct TableFragments {
 }
 
 #[derive(Default, PartialEq)]
-pub(in crate::store::postgres::rows) struct ColumnFragments {
+pub(in crate::rows) struct ColumnFragments {
     /// A null of the column's present type and collation.
     pub null: String,
     /// The condition that the column still has the type of its definition.

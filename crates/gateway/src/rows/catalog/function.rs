@@ -3,12 +3,12 @@
 use serde::Deserialize;
 
 use super::internal_object;
-use crate::store::{
-    FenceSource, Function, FunctionFence, RowError, ServedOutline,
-    postgres::rows::{
+use crate::{
+    rows::{
         fence_check::FenceType,
         types::{TypeOid, Types},
     },
+    store::{FenceSource, Function, FunctionFence, RowError, ServedOutline},
 };
 
 /// A function as `function.sql` describes it.
@@ -24,7 +24,7 @@ pub(super) struct FunctionDescription {
 }
 
 #[derive(PartialEq)]
-pub(in crate::store::postgres::rows) struct FunctionDefinition {
+pub(in crate::rows) struct FunctionDefinition {
     /// The schema-qualified name, quoted for SQL.
     pub identifier: String,
     pub schema: String,
@@ -35,14 +35,14 @@ pub(in crate::store::postgres::rows) struct FunctionDefinition {
 
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::store::postgres::rows) enum Returns {
+pub(in crate::rows) enum Returns {
     Nothing,
     Value,
     Set,
 }
 
 #[derive(PartialEq, Deserialize)]
-pub(in crate::store::postgres::rows) struct Argument {
+pub(in crate::rows) struct Argument {
     pub name: String,
     /// The name, quoted for SQL.
     pub identifier: String,

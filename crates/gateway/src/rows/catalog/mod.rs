@@ -13,12 +13,13 @@ mod time_settings;
 
 use std::sync::{Arc, OnceLock};
 
+use fencegate::internal::database::postgres as database;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use sqlx::{Row, types::Json};
 use tokio::time::Instant;
 
-pub(in crate::store::postgres) use self::definitions::Definitions;
+pub(crate) use self::definitions::Definitions;
 use self::{
     cache::{Cache, Lookup, Purpose},
     fingerprint::Fingerprint,
@@ -30,12 +31,9 @@ pub(super) use self::{
     table::{Column, TableDefinition, UniqueIndex, UniqueIndexKind},
 };
 use super::types::Types;
-use crate::{
-    database::postgres as database,
-    store::{
-        FenceSetting, Function, RowError, Served, ServedFinding, ServedOutline, SessionSettings, StoreError,
-        Table,
-    },
+use crate::store::{
+    FenceSetting, Function, RowError, Served, ServedFinding, ServedOutline, SessionSettings, StoreError,
+    Table,
 };
 
 const TABLE_QUERY: &str = concat!(include_str!("table.sql"), include_str!("context.sql"));
@@ -55,7 +53,7 @@ struct Described<T> {
     fingerprint: Fingerprint,
 }
 
-pub(in crate::store::postgres) struct Catalog {
+pub(crate) struct Catalog {
     pool: database::PrimaryPool,
     time_settings: TimeSettingsSource,
     served: OnceLock<ServedObjects>,
@@ -67,7 +65,7 @@ pub(in crate::store::postgres) struct Catalog {
 }
 
 impl Catalog {
-    pub(in crate::store::postgres) fn new(pool: database::PrimaryPool) -> Self {
+    pub(crate) fn new(pool: database::PrimaryPool) -> Self {
         Self {
             pool,
             time_settings: TimeSettingsSource::default(),
@@ -79,7 +77,7 @@ impl Catalog {
         }
     }
 
-    pub(in crate::store::postgres) fn set_session_settings(&self, settings: SessionSettings) {
+    pub(crate) fn set_session_settings(&self, settings: SessionSettings) {
         let _ = self.time_settings.flags.set(settings);
     }
 
@@ -91,10 +89,7 @@ impl Catalog {
     ///
     /// # Errors
     /// Returns [`RowError::Unusable`] if a table or a function cannot be served.
-    pub(in crate::store::postgres) async fn cached(
-        &self,
-        served: &[Served<'_>],
-    ) -> Result<Definitions, StoreError> {
+    pub(crate) async fn cached(&self, served: &[Served<'_>]) -> Result<Definitions, StoreError> {
         let mut definitions = Definitions::default();
         for served in served {
             match *served {
@@ -119,10 +114,7 @@ impl Catalog {
     }
 
     /// Reads the definitions from the catalog, and updates the cache.
-    pub(in crate::store::postgres) async fn current(
-        &self,
-        served: &[Served<'_>],
-    ) -> Result<Definitions, StoreError> {
+    pub(crate) async fn current(&self, served: &[Served<'_>]) -> Result<Definitions, StoreError> {
         let mut distinct = Vec::new();
         for served in served {
             if !distinct.contains(served) {
@@ -137,14 +129,11 @@ impl Catalog {
     }
 
     /// Returns when the catalog last noticed a change after which no older session may be used.
-    pub(in crate::store::postgres) fn sessions_outdated_at(&self) -> Option<Instant> {
+    pub(crate) fn sessions_outdated_at(&self) -> Option<Instant> {
         self.table_changes.lock().changed_at
     }
 
-    pub(in crate::store::postgres) async fn outline(
-        &self,
-        served: Served<'_>,
-    ) -> Result<ServedOutline, StoreError> {
+    pub(crate) async fn outline(&self, served: Served<'_>) -> Result<ServedOutline, StoreError> {
         Ok(match served {
             Served::Table(table) => self.table(table, Purpose::Outline).await?.outline(),
             Served::Function(function) => self.function(function, Purpose::Outline).await?.outline(),

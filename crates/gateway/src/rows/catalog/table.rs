@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fencegate::internal::text::shell_word;
 use serde::Deserialize;
 
 use super::{
@@ -10,14 +11,11 @@ use super::{
     internal_object,
 };
 use crate::{
-    store::{
-        FenceSource, RowError, ServedOutline, Table, TableFence,
-        postgres::rows::{
-            fence_check::{FenceField, FenceType},
-            types::{Shape, TypeOid, Types},
-        },
+    rows::{
+        fence_check::{FenceField, FenceType},
+        types::{Shape, TypeOid, Types},
     },
-    text::shell_word,
+    store::{FenceSource, RowError, ServedOutline, Table, TableFence},
 };
 
 /// A relation as `table.sql` describes it.
@@ -54,7 +52,7 @@ pub(super) struct RelationDescription {
 }
 
 #[derive(PartialEq)]
-pub(in crate::store::postgres::rows) struct TableDefinition {
+pub(in crate::rows) struct TableDefinition {
     /// The schema-qualified name, quoted for SQL.
     pub identifier: String,
     pub schema: String,
@@ -90,7 +88,7 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
 }
 
 #[derive(PartialEq, Deserialize)]
-pub(in crate::store::postgres::rows) struct UniqueIndex {
+pub(in crate::rows) struct UniqueIndex {
     pub oid: i64,
     /// Its name, which its constraint has too. It is quoted for SQL.
     pub identifier: String,
@@ -102,7 +100,7 @@ pub(in crate::store::postgres::rows) struct UniqueIndex {
 /// `Deferrable` is first, because `on conflict` fails if any index on its columns is deferrable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::store::postgres::rows) enum UniqueIndexKind {
+pub(in crate::rows) enum UniqueIndexKind {
     Deferrable,
     Plain,
     Partial,
@@ -111,7 +109,7 @@ pub(in crate::store::postgres::rows) enum UniqueIndexKind {
 }
 
 #[derive(PartialEq, Deserialize)]
-pub(in crate::store::postgres::rows) struct Column {
+pub(in crate::rows) struct Column {
     /// The name, quoted for SQL.
     pub identifier: String,
     pub type_oid: TypeOid,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use tokio::time::Instant;
 
 use super::TableDefinition;
-use crate::store::postgres::rows::types::TypeOid;
+use crate::rows::types::TypeOid;
 
 /// What each table was like at the last read of its definition. Unlike the cached definition, that outlasts a
 /// read that fails, as one may during a migration.

@@ -2,12 +2,10 @@
 
 use std::sync::OnceLock;
 
+use fencegate::PrimaryPool;
 use tokio::sync::OnceCell;
 
-use crate::{
-    database::postgres::PrimaryPool,
-    store::{RowError, SessionSettings, StoreError},
-};
+use crate::store::{RowError, SessionSettings, StoreError};
 
 #[derive(Default)]
 pub(super) struct TimeSettingsSource {

@@ -9,7 +9,7 @@ use axum::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use sha2::{Digest, Sha256};
 
-use crate::gateway::openapi::responses;
+use crate::http::openapi::responses;
 
 const STYLE: &str = concat!(include_str!("page.css"), include_str!("overview.css"));
 /// The files share one scope. `page.js` comes last, because it starts the page.

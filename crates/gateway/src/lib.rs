@@ -1,0 +1,18 @@
+//! The gateway of fencegate: an HTTP service for leases, and for records and rows that refuse stale writers.
+//!
+//! This crate is a part of the program `fencegate`, and any release may change its API. Applications use the
+//! crate `fencegate`.
+//!
+//! A request passes [`http`], which calls a [`store::Store`]. In Postgres, `request` then runs it on a session,
+//! and `records` or `rows` has its statements.
+
+#![forbid(unsafe_code)]
+#![warn(clippy::match_bool)]
+
+pub mod http;
+mod records;
+mod request;
+mod rows;
+pub mod store;
+
+pub use self::store::connect::{open, open_sources};

@@ -1,0 +1,157 @@
+//! All that the gateway, the program and the tests use besides the public API. It is exempt from semver: any
+//! release may change it, so those crates require this one's exact version.
+
+pub mod background_release {
+    pub use crate::background_release::{UndoGuard, retry, retry_until, wait_for_releases};
+}
+
+pub mod clock {
+    pub use crate::clock::Moment;
+}
+
+pub mod connect {
+    pub use crate::connect::{
+        MAX_CONNECTIONS, OpenDatabase, POOL_SIZES, UrlSource, check, open_lock_service, open_locks,
+        sqlite_file,
+    };
+}
+
+pub mod database {
+    pub use crate::database::{DatabaseId, QueueDeadline, SqlClass, SqlState};
+
+    pub mod postgres {
+        pub use crate::database::postgres::{
+            CommitOutcome, LOCAL_NAME_PATTERN, PgQuery, PgSession, PoolShares, PoolSize, PrimaryPool,
+            SQL_NAME_PATTERN, STATEMENT_TIMEOUT, Timestamp, WRITE_MAX_IDLE_WITHOUT_PING, acquire, autocommit,
+            begin, begin_statement, begin_with, begin_without_standby_check, column, commit,
+            commit_within_deadline, connect, connection_limit, is_from_foreign_server,
+            is_from_read_only_server, is_usable_after, one, optional, rows, run_alone, send_and_clean_up,
+            within,
+        };
+    }
+
+    pub mod schema {
+        pub use crate::database::schema::{
+            REVISION, SCRIPT, check_migrated, migrate, migrate_with, replaced_functions, revoked_functions,
+            source_file,
+        };
+    }
+
+    pub mod sqlite {
+        pub use crate::database::sqlite::{check_sharing, close_files, keep_files_open, migrations};
+    }
+}
+
+pub mod fence {
+    pub use crate::fence::{
+        AcquireRequest, Acquisition, Fence, ForceNote, LostProtection, MisplacedToken, NameFilter,
+        ProtectedTable, RunRequest, RunState, ShareRequest, TakeCondition, TakeRequest, Verdict,
+    };
+
+    pub mod postgres {
+        pub use crate::fence::postgres::{PostgresFences, refusal, refusal_query};
+    }
+
+    pub mod rejections {
+        pub use crate::fence::rejections::{
+            Rejection, RejectionLog, RejectionSource, WriteTarget, rejection_reason,
+        };
+    }
+
+    pub mod sqlite {
+        pub mod fenced_transaction {
+            pub use crate::fence::sqlite::fenced_transaction::enter;
+        }
+
+        pub mod schedule {
+            pub use crate::fence::sqlite::schedule::complete;
+        }
+    }
+}
+
+pub mod http_api {
+    pub use crate::http_api::{
+        CallOperationRequest, CompleteOperationRequest, DependencyHealth, FailedLine, FenceInfo, FenceStatus,
+        GatewayHealth, HistoryEntry, JsonText, LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT,
+        OperationKind, OperationRequest, OperationResult, ProblemDetails, RUN_REASON, RUN_SUCCEEDED,
+        RecordEntry, RejectionInfo, RowOperationKind, RowOperationRequest, SENT_PATH, ScheduledTimeList,
+        ServerHealth, ShareResponse, TransactionResult, WrittenRecord, WrittenRow, milliseconds, rfc3339,
+    };
+}
+
+pub mod lease {
+    pub use crate::lease::{LEASES_VARIABLE, LeaseGrant, LeaseKind, LeaseProvider, MAX_SLOTS, OuterLeases};
+}
+
+pub mod lock {
+    pub use crate::lock::{
+        Attempt, DEFAULT_PREFIX, Facts, LocalQueues, Lock, LockRequest, LockService, LockServiceAdmin,
+        RequestTimeout, Server, Term,
+    };
+
+    #[cfg(feature = "etcd")]
+    pub mod etcd {
+        pub use crate::lock::etcd::{EtcdLocks, EtcdUrl};
+    }
+
+    #[cfg(feature = "redis")]
+    pub mod redis {
+        pub use crate::lock::redis::{RedisLocks, RedisTarget, RedisUrl};
+    }
+
+    #[cfg(feature = "redis")]
+    pub mod redlock {
+        pub use crate::lock::redlock::Redlock;
+    }
+
+    #[cfg(feature = "zookeeper")]
+    pub mod zookeeper {
+        pub use crate::lock::zookeeper::{ZookeeperLocks, ZookeeperUrl};
+    }
+}
+
+pub mod overview {
+    pub use crate::overview::{
+        ClientInfo, JobInfo, OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, Overview, TableRefusalInfo,
+        check_lock_service, describe_servers,
+    };
+}
+
+pub mod problem {
+    pub use crate::problem::{ApiError, PENDING_WRITE_ADVICE, ProblemType, types};
+}
+
+pub mod retry {
+    pub use crate::retry::Backoff;
+}
+
+pub mod store_types {
+    pub use crate::store_types::{Condition, Record, RowKey, Value, Version, WrittenRows};
+}
+
+pub mod text {
+    pub use crate::text::{
+        MAX_FILE_MIB, decode, for_terminal, parse_duration, quote, read_bytes, read_file, read_limited,
+        shell_word, stray_character, trim, unquote,
+    };
+}
+
+pub mod tls_provider {
+    pub use crate::tls_provider::{install_ring, ring};
+}
+
+pub mod token {
+    pub use crate::token::{LockOwner, TokenDigest};
+}
+
+pub mod token_header {
+    pub use crate::token_header::{FENCING_TOKEN, read_text, required};
+}
+
+pub mod url_scheme {
+    pub use crate::url_scheme::{hint, is_keyword_string, of, strip_postgres};
+}
+
+pub mod violation {
+    pub use crate::violation::Violation;
+}
