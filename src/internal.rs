@@ -1,12 +1,32 @@
 //! All that the gateway, the program and the tests use besides the public API. It is exempt from semver: any
 //! release may change it, so those crates require this one's exact version.
 
-pub mod background_release {
-    pub use crate::background_release::{UndoGuard, retry, retry_until, wait_for_releases};
-}
+pub mod api {
+    pub mod bodies {
+        pub use crate::api::bodies::{
+            CallOperationRequest, CompleteOperationRequest, DependencyHealth, FailedLine, FenceInfo,
+            FenceStatus, GatewayHealth, HistoryEntry, JsonText, LOCK_MAY_REMAIN, LeaseResponse,
+            MAX_REQUEST_WAIT, OperationKind, OperationRequest, OperationResult, ProblemDetails, RUN_REASON,
+            RUN_SUCCEEDED, RecordEntry, RejectionInfo, RowOperationKind, RowOperationRequest, SENT_PATH,
+            ScheduledTimeList, ServerHealth, ShareResponse, TransactionResult, WrittenRecord, WrittenRow,
+            milliseconds, rfc3339,
+        };
+    }
 
-pub mod clock {
-    pub use crate::clock::Moment;
+    pub mod overview {
+        pub use crate::api::overview::{
+            ClientInfo, JobInfo, OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, Overview, TableRefusalInfo,
+            check_lock_service, describe_servers,
+        };
+    }
+
+    pub mod store_types {
+        pub use crate::api::store_types::{Condition, Record, RowKey, Value, Version, WrittenRows};
+    }
+
+    pub mod violation {
+        pub use crate::api::violation::Violation;
+    }
 }
 
 pub mod connect {
@@ -69,14 +89,14 @@ pub mod fence {
     }
 }
 
-pub mod http_api {
-    pub use crate::http_api::{
-        CallOperationRequest, CompleteOperationRequest, DependencyHealth, FailedLine, FenceInfo, FenceStatus,
-        GatewayHealth, HistoryEntry, JsonText, LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT,
-        OperationKind, OperationRequest, OperationResult, ProblemDetails, RUN_REASON, RUN_SUCCEEDED,
-        RecordEntry, RejectionInfo, RowOperationKind, RowOperationRequest, SENT_PATH, ScheduledTimeList,
-        ServerHealth, ShareResponse, TransactionResult, WrittenRecord, WrittenRow, milliseconds, rfc3339,
-    };
+pub mod handler {
+    pub mod problem {
+        pub use crate::handler::problem::{ApiError, PENDING_WRITE_ADVICE, ProblemType, types};
+    }
+
+    pub mod token_header {
+        pub use crate::handler::token_header::{FENCING_TOKEN, read_text, required};
+    }
 }
 
 pub mod lease {
@@ -110,23 +130,28 @@ pub mod lock {
     }
 }
 
-pub mod overview {
-    pub use crate::overview::{
-        ClientInfo, JobInfo, OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, Overview, TableRefusalInfo,
-        check_lock_service, describe_servers,
-    };
+pub mod net {
+    pub mod tls_provider {
+        pub use crate::net::tls_provider::{install_ring, ring};
+    }
+
+    pub mod url_scheme {
+        pub use crate::net::url_scheme::{hint, is_keyword_string, of, strip_postgres};
+    }
 }
 
-pub mod problem {
-    pub use crate::problem::{ApiError, PENDING_WRITE_ADVICE, ProblemType, types};
-}
+pub mod runtime {
+    pub mod background_release {
+        pub use crate::runtime::background_release::{UndoGuard, retry, retry_until, wait_for_releases};
+    }
 
-pub mod retry {
-    pub use crate::retry::Backoff;
-}
+    pub mod clock {
+        pub use crate::runtime::clock::Moment;
+    }
 
-pub mod store_types {
-    pub use crate::store_types::{Condition, Record, RowKey, Value, Version, WrittenRows};
+    pub mod retry {
+        pub use crate::runtime::retry::Backoff;
+    }
 }
 
 pub mod text {
@@ -136,22 +161,8 @@ pub mod text {
     };
 }
 
-pub mod tls_provider {
-    pub use crate::tls_provider::{install_ring, ring};
-}
-
-pub mod token {
-    pub use crate::token::{LockOwner, TokenDigest};
-}
-
-pub mod token_header {
-    pub use crate::token_header::{FENCING_TOKEN, read_text, required};
-}
-
-pub mod url_scheme {
-    pub use crate::url_scheme::{hint, is_keyword_string, of, strip_postgres};
-}
-
-pub mod violation {
-    pub use crate::violation::Violation;
+pub mod types {
+    pub mod token {
+        pub use crate::types::token::{LockOwner, TokenDigest};
+    }
 }

@@ -55,14 +55,10 @@
     )
 )]
 
-mod background_release;
-#[cfg(any(feature = "etcd", feature = "postgres-base"))]
-mod batches;
-#[cfg(feature = "axum")]
-mod caller_token;
+#[cfg(any(feature = "axum", feature = "client-base"))]
+mod api;
 #[cfg(feature = "client-base")]
 pub mod client;
-mod clock;
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 mod connect;
 mod database;
@@ -72,43 +68,23 @@ mod fence;
 mod fenced_pool;
 #[cfg(feature = "postgres-base")]
 mod guard;
-#[cfg(feature = "client-base")]
-mod http_api;
+#[cfg(feature = "axum")]
+mod handler;
 #[cfg(feature = "internal")]
 #[doc(hidden)]
 pub mod internal;
 mod lease;
 mod lock;
-mod name;
-#[cfg(feature = "client-base")]
-mod overview;
-#[cfg(feature = "axum")]
-mod problem;
-#[cfg(any(feature = "axum", feature = "client-base"))]
-mod problem_details;
-mod retry;
+mod net;
 mod runtime;
-mod server_url;
-#[cfg(feature = "client-base")]
-mod store_types;
 mod text;
-#[cfg(any(
-    feature = "etcd",
-    feature = "redis",
-    feature = "zookeeper-tls",
-    feature = "client"
-))]
-mod tls_provider;
-mod token;
-#[cfg(feature = "axum")]
-mod token_header;
-mod url_scheme;
-#[cfg(feature = "axum")]
-mod violation;
+mod types;
 
-pub use background_release::wait_for_releases;
 #[cfg(feature = "axum")]
-pub use caller_token::CallerToken;
+pub use crate::handler::caller_token::CallerToken;
+pub use crate::runtime::background_release::wait_for_releases;
+pub use crate::types::name::{FenceName, NameError, RecordKey};
+pub use crate::types::token::{Nonce, Token, TokenError};
 #[cfg(feature = "postgres-base")]
 pub use connect::connect_with;
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
@@ -129,8 +105,6 @@ pub use fence::{
 pub use guard::{GuardedConnection, GuardedPool, GuardedTransaction};
 pub use lease::{AcquireOptions, DEFAULT_TTL, Lease, LeaseGroup, Locks, Run, RunOptions, Skip, SkipReason};
 pub use lock::LockStatus;
-pub use name::{FenceName, NameError, RecordKey};
-pub use token::{Nonce, Token, TokenError};
 
 /// The target of every span. A filter can select spans by it, independently of the log level.
 #[doc(hidden)]

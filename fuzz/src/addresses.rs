@@ -2,7 +2,7 @@
 
 use fencegate::internal::{
     lock::{etcd::EtcdUrl, redis::RedisUrl, zookeeper::ZookeeperUrl},
-    url_scheme,
+    net::url_scheme,
 };
 
 /// Stands for a password in the texts that are made up.

@@ -7,7 +7,7 @@
 mod addresses;
 mod headers;
 
-use fencegate::{FenceName, RecordKey, Token, TokenError, internal::url_scheme};
+use fencegate::{FenceName, RecordKey, Token, TokenError, internal::net::url_scheme};
 use fencegate_gateway::store::MergePatch;
 use serde_json::{Map, Value};
 

@@ -1,5 +1,5 @@
 -- Returns whether a text can be the name of a fence: 1 to 200 bytes without slashes and control characters, and not `.` or `..`.
--- `src/name.rs` has the same rule.
+-- `src/types/name.rs` has the same rule.
 create or replace function fencegate.is_fence_name(name text) returns boolean
     language sql stable parallel safe
     return name is not null and octet_length(name) between 1 and 200

@@ -9,11 +9,11 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 #[cfg(feature = "internal")]
 use utoipa::ToSchema;
 
-pub use crate::problem_details::{FailedLine, HolderInfo, ProblemDetails};
+pub use super::problem_details::{FailedLine, HolderInfo, ProblemDetails};
+use super::store_types::Version;
 use crate::{
     fence::{Fence, Holding, ScheduledTime, recent_times::TimeOutcome, rejections::StoredRejection},
     lease::DescribedFence,
-    store_types::Version,
 };
 
 /// The header that says whether the job has succeeded, in the response to a release that reports an outcome.

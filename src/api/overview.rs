@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 #[cfg(feature = "internal")]
 use utoipa::ToSchema;
 
+use super::bodies::{FenceInfo, RejectionInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339};
 use crate::{
-    clock::Moment,
     error::Error,
     fence::{
         Fence, JobStatus, Listing, LostProtection, NameFilter, ProtectedTable, TableRefusal, TroubledFence,
         rejections::StoredRejection,
     },
-    http_api::{FenceInfo, RejectionInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
     lease::Locks,
+    runtime::clock::Moment,
 };
 
 /// For how many of the longest held fences a lock service is queried.

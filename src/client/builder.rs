@@ -140,7 +140,7 @@ impl ClientBuilder {
     #[cfg(feature = "client")]
     fn configure_tls(&self, mut http: reqwest::ClientBuilder) -> Result<reqwest::ClientBuilder, ClientError> {
         use reqwest::{Certificate, Identity};
-        crate::tls_provider::install_ring();
+        crate::net::tls_provider::install_ring();
         let mut roots = Vec::new();
         for pem in &self.root_certificates {
             match Certificate::from_pem_bundle(pem) {

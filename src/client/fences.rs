@@ -4,7 +4,7 @@ use futures::stream::BoxStream;
 use reqwest::Method;
 
 use super::{Client, ClientError, FenceInfo, FenceStatus, HolderInfo, path, request::with_token};
-use crate::{name::FenceName, token::Token};
+use crate::types::{name::FenceName, token::Token};
 
 impl Client {
     /// Lists the fences whose names begin with `prefix`, in byte order. Fences that the client has no right

@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Client, ClientError, WriteOptions, path};
-use crate::{name::FenceName, token::Token};
+use crate::types::{name::FenceName, token::Token};
 
 impl Client {
     /// Calls a function that the gateway serves (`serve --function`) under the fence, and returns its result.

@@ -6,7 +6,7 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use url::Url;
 
 use super::ClientError;
-use crate::server_url::split_login;
+use crate::net::server_url::split_login;
 
 pub(super) struct Gateways {
     /// The URLs, without trailing slashes. There is at least one.
@@ -155,7 +155,7 @@ fn parse_url(text: &str) -> Result<Url, ClientError> {
         }
         "http" | "https" => return Ok(url),
         scheme => {
-            let hint = crate::url_scheme::hint(scheme, &["http", "https"]);
+            let hint = crate::net::url_scheme::hint(scheme, &["http", "https"]);
             format!("it begins with {scheme}:{hint}")
         }
     };

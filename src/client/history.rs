@@ -8,9 +8,11 @@ use serde::Deserialize;
 
 use super::{Client, ClientError, HistoryEntry, path};
 use crate::{
-    http_api::{ScheduledTimeInfo, ScheduledTimeList},
-    name::FenceName,
-    overview::Overview,
+    api::{
+        bodies::{ScheduledTimeInfo, ScheduledTimeList},
+        overview::Overview,
+    },
+    types::name::FenceName,
 };
 
 #[derive(Deserialize)]

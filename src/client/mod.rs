@@ -70,11 +70,11 @@ mod timed_body;
 mod transaction_request;
 
 pub use self::transaction_request::TransactionRequest;
-pub use crate::http_api::{
+pub use crate::api::bodies::{
     DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HistoryEntry, HolderInfo,
     OperationResult, ProblemDetails, RecordEntry, RejectionInfo, ScheduledTimeInfo, ServerHealth,
 };
-pub use crate::store_types::{Condition, Record, RowKey, Value, Version, WrittenRows};
+pub use crate::api::store_types::{Condition, Record, RowKey, Value, Version, WrittenRows};
 pub use builder::ClientBuilder;
 pub use error::ClientError;
 pub use request::WriteOptions;

@@ -2,7 +2,7 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::name::{FenceName, RecordKey};
+use crate::types::name::{FenceName, RecordKey};
 
 /// Characters that are encoded in a segment of a path.
 const ENCODED_IN_SEGMENTS: &AsciiSet = &NON_ALPHANUMERIC

@@ -10,12 +10,16 @@ use super::{
     request::{GatewayResponse, with_token},
 };
 use crate::{
+    api::{
+        bodies::WrittenRecord,
+        store_types::{Condition, Record, Value, Version},
+    },
     error::RefusalReason,
-    http_api::WrittenRecord,
     lease::Lease,
-    name::{FenceName, RecordKey},
-    store_types::{Condition, Record, Value, Version},
-    token::Token,
+    types::{
+        name::{FenceName, RecordKey},
+        token::Token,
+    },
 };
 
 impl Client {

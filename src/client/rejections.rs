@@ -3,7 +3,7 @@
 use futures::stream::BoxStream;
 
 use super::{Client, ClientError, RejectionInfo};
-use crate::name::FenceName;
+use crate::types::name::FenceName;
 
 impl Client {
     /// Lists a sample of a fence's refused writes, newest first. One entry can stand for several writes. With

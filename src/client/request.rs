@@ -9,7 +9,11 @@ use reqwest::{Method, RequestBuilder, StatusCode, header};
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, ProblemDetails, error::describe, timed_body::note_send_time};
-use crate::{clock::Moment, http_api::SENT_PATH, retry::Backoff, store_types::Condition, token::Token};
+use crate::{
+    api::{bodies::SENT_PATH, store_types::Condition},
+    runtime::{clock::Moment, retry::Backoff},
+    types::token::Token,
+};
 
 /// Timeout of a request, in addition to the time that an acquisition waits.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -231,7 +235,7 @@ impl Client {
         };
         // Use the library's own runtime. Renewals share these connections, and the application may block its
         // runtime.
-        let answer = crate::background_release::run_on(Some(crate::runtime::own()), answer);
+        let answer = crate::runtime::background_release::run_on(Some(crate::runtime::own()), answer);
         answer.await.map_err(|error: reqwest::Error| {
             let is_connect = error.is_connect();
             let gateway = self.gateways.name(&url);

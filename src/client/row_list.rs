@@ -6,7 +6,7 @@ use reqwest::{Method, header};
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, request::with_token};
-use crate::{text::quote, token::Token};
+use crate::{text::quote, types::token::Token};
 
 /// The filters, columns and order of a list of rows. A row is listed only if it meets all conditions. As in
 /// SQL, a null meets no comparison, not even [`neq`](Self::neq).

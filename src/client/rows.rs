@@ -11,10 +11,11 @@ use super::{
     row_list::quoted_list,
 };
 use crate::{
-    http_api::WrittenRow,
-    name::FenceName,
-    store_types::{RowKey, Version, WrittenRows},
-    token::Token,
+    api::{
+        bodies::WrittenRow,
+        store_types::{RowKey, Version, WrittenRows},
+    },
+    types::{name::FenceName, token::Token},
 };
 
 const PREFER: &str = "Prefer";

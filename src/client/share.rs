@@ -7,13 +7,13 @@ use serde_json::json;
 
 use super::{Client, ClientError, path};
 use crate::{
+    api::bodies::ShareResponse,
     fence::{ShareAdvice, ShareRequest},
-    http_api::ShareResponse,
     lease::{
         AcquireOptions, Lease, MAX_SLOTS,
         share::{ShareProvider, share},
     },
-    name::{FenceName, NameError},
+    types::name::{FenceName, NameError},
 };
 
 /// The next poll goes to another gateway after this time, so that a silent one does not keep fences idle.

@@ -9,7 +9,7 @@ use std::{
 
 use http_body::{Body, Frame, SizeHint};
 
-use crate::clock::Moment;
+use crate::runtime::clock::Moment;
 
 struct TimedBody {
     body: reqwest::Body,

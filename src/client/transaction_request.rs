@@ -9,13 +9,17 @@ use serde_json::value::to_raw_value;
 
 use super::{Client, ClientError, OperationResult};
 use crate::{
-    http_api::{
-        CallOperationKind, CallOperationRequest, CompleteOperationKind, CompleteOperationRequest,
-        OperationKind, OperationRequest, RowOperationKind, RowOperationRequest, TransactionResult,
+    api::{
+        bodies::{
+            CallOperationKind, CallOperationRequest, CompleteOperationKind, CompleteOperationRequest,
+            OperationKind, OperationRequest, RowOperationKind, RowOperationRequest, TransactionResult,
+        },
+        store_types::{Condition, RowKey, Value},
     },
-    name::{FenceName, RecordKey},
-    store_types::{Condition, RowKey, Value},
-    token::Token,
+    types::{
+        name::{FenceName, RecordKey},
+        token::Token,
+    },
 };
 
 /// A transaction of up to 128 operations, which may write under several fences. Add a token for each of those

@@ -9,9 +9,10 @@ use std::{
 };
 
 pub use self::locks_options::LocksOptions;
-pub use crate::server_url::UrlSource;
+pub use crate::net::server_url::UrlSource;
 use crate::{
-    database::DatabaseError, error::Error, fence::Fences, lease::Locks, lock::LockService, text, url_scheme,
+    database::DatabaseError, error::Error, fence::Fences, lease::Locks, lock::LockService, net::url_scheme,
+    text,
 };
 
 /// The default size of the pool of connections to Postgres.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::clock::Moment;
+use crate::runtime::clock::Moment;
 
 /// The time until which a statement may queue, even if the usual timeout is over first.
 #[derive(Debug, Clone, Copy)]

@@ -11,7 +11,7 @@ pub use self::refusal::{Refusal, RefusalReason};
 pub(crate) use self::sqlx_error::{LEASE_IS_OVER_PARAMETER, after_commit, before_commit, names_loss};
 use crate::{
     database::DatabaseError,
-    name::{FenceName, NameError},
+    types::name::{FenceName, NameError},
 };
 
 /// The error of the library: it says why a lease could not be acquired, renewed, released or used.

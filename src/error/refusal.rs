@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{
     database::{DatabaseError, SqlState},
-    name::FenceName,
+    types::name::FenceName,
 };
 
 /// The reason why the database has refused a token.

@@ -6,11 +6,10 @@ use async_trait::async_trait;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::{
-    clock::Moment,
     database::DatabaseError,
     error::{Error, Refusal, RefusalReason},
-    name::FenceName,
-    token::Token,
+    runtime::clock::Moment,
+    types::{name::FenceName, token::Token},
 };
 
 /// What this process knows about a lease.

@@ -6,7 +6,10 @@ use std::{
 };
 
 use super::claim::Claims;
-use crate::{error::Error, name::FenceName, token::Token};
+use crate::{
+    error::Error,
+    types::{name::FenceName, token::Token},
+};
 
 /// The isolation level of a fenced transaction in Postgres. SQLite ignores it, and is always serializable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -3,7 +3,7 @@
 use time::OffsetDateTime;
 
 use super::ScheduledTime;
-use crate::{database::DatabaseError, name::FenceName};
+use crate::{database::DatabaseError, types::name::FenceName};
 
 /// How a job ended. The history keeps the lease of a job, however short it was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,12 +12,11 @@ use tokio::sync::Mutex;
 use uuid::Uuid;
 
 use crate::{
-    batches::{Batches, Priority},
     database::postgres::{
         POOL_MAX_IDLE_WITHOUT_PING, PgSession, PrimaryPool, column, run_alone, whole_microseconds,
     },
-    name::FenceName,
-    token::Token,
+    runtime::batches::{Batches, Priority},
+    types::{name::FenceName, token::Token},
 };
 
 /// After this time, the callers fall back to their own statements, because the batch's connection may be

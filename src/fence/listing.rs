@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use time::OffsetDateTime;
 
 use super::{Ending, ScheduledTime, recent_times::TimeOutcome};
-use crate::name::FenceName;
+use crate::types::name::FenceName;
 
 /// Selects the fences that have one of the prefixes or names, and whose name contains `search`.
 #[derive(Debug, Clone, Default)]

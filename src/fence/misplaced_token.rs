@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::Fences;
-use crate::{name::FenceName, token::TokenDigest};
+use crate::types::{name::FenceName, token::TokenDigest};
 
 /// A token that was refused because it is the current token of another fence.
 #[derive(Debug, Clone)]

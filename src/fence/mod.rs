@@ -41,8 +41,10 @@ pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
 use crate::{
     database::{DatabaseId, QueueDeadline},
     error::{Error, LockHolder, Refusal, RefusalReason},
-    name::FenceName,
-    token::{Nonce, Secret, Token, TokenDigest},
+    types::{
+        name::FenceName,
+        token::{Nonce, Secret, Token, TokenDigest},
+    },
 };
 use recent_times::TimeOutcome;
 use rejections::{Rejection, StoredRejection};

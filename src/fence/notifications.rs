@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::Instant};
 use uuid::Uuid;
 
-use crate::{database::postgres::PrimaryPool, token::Nonce};
+use crate::{database::postgres::PrimaryPool, types::token::Nonce};
 
 /// The channel on which `fencegate.wake_next` notifies.
 const CHANNEL: &str = "fencegate";

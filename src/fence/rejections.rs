@@ -16,7 +16,7 @@ use sqlx::{Row, postgres::PgRow};
 use time::OffsetDateTime;
 
 use super::{Fences, MisplacedToken, Refusal};
-use crate::name::FenceName;
+use crate::types::name::FenceName;
 #[cfg(feature = "postgres-base")]
 use crate::{
     database::{DatabaseError, postgres as database},

@@ -1,7 +1,11 @@
 //! The runs of a scheduled job: which time is due, how a run stores its success, and its verdict.
 
 use super::{Outcome, ScheduledTime};
-use crate::{database::DatabaseError, error::Error, name::FenceName, token::Token};
+use crate::{
+    database::DatabaseError,
+    error::Error,
+    types::{name::FenceName, token::Token},
+};
 
 /// A request to run a job for one scheduled time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

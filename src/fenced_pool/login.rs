@@ -9,13 +9,13 @@ use sqlx::{ConnectOptions, Connection, Executor, PgConnection, PgPool, Row};
 
 use super::shared_limit::SharedLimit;
 use crate::{
-    clock::Moment,
     database::{DatabaseError, SqlState, postgres::direct_session},
     error::Error,
     fence::{
         claim::Claims,
         postgres::{enter_session, fenced_transaction::try_enter},
     },
+    runtime::clock::Moment,
 };
 
 /// The startup setting that carries the proof of a direct session.

@@ -16,12 +16,12 @@ use sqlx::{Connection, Executor, PgConnection, PgPool};
 
 use self::{disconnects::Disconnects, login::FencedLogin};
 use crate::{
-    clock::Moment,
     error::{Error, LEASE_IS_OVER_PARAMETER},
     fence::{
         claim::Claims,
         postgres::{enter_session, fenced_transaction::find_loss},
     },
+    runtime::clock::Moment,
 };
 
 /// Makes Postgres close the session that sqlx has opened, if its replacement is slow to connect. Under a

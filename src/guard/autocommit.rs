@@ -8,7 +8,7 @@ use sqlx::{
 };
 
 use super::{GuardedPool, GuardedQuery, GuardedTransaction, ResultStream};
-use crate::{background_release, database::SqlState, error::Error, fence::claim::Claims};
+use crate::{database::SqlState, error::Error, fence::claim::Claims, runtime::background_release};
 
 /// Checks whether the transaction has written. Read-only mode is not enough: before version 16, Postgres
 /// writes large objects even in a read-only transaction.

@@ -4,8 +4,7 @@ use super::GuardedTransaction;
 use crate::{
     error::Error,
     fence::{JobTransaction, postgres::schedule::complete},
-    name::FenceName,
-    token::Token,
+    types::{name::FenceName, token::Token},
 };
 
 impl JobTransaction for GuardedTransaction {

@@ -9,10 +9,10 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{GuardedPool, GuardedQuery, ResultStream};
 use crate::{
-    background_release,
     database::postgres::{direct_session::is_direct, is_usable_after, replicated},
     error::{Error, after_commit},
     fence::postgres::{enter_session, fenced_transaction::loss_behind},
+    runtime::background_release,
 };
 
 const BEHIND_POOLER: &str = "fencegate cannot guard a statement that commits by itself or cannot run in a \

@@ -31,8 +31,7 @@ use crate::{
     error::{Error, before_commit},
     fence::{Isolation, claim::Claims},
     lease::{Lease, LeaseGroup, LeaseProvider},
-    name::FenceName,
-    token::Token,
+    types::{name::FenceName, token::Token},
 };
 
 /// The stream of sqlx's `fetch_many`: the rows of each command, followed by that command's result.

@@ -6,13 +6,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
+use super::{
+    problem::{ApiError, types::TOKEN_MALFORMED},
+    token_header,
+};
 use crate::{
     error::{Error, RefusalReason},
     fence::{Database, FencedTransaction, Isolation},
-    name::FenceName,
-    problem::{ApiError, types::TOKEN_MALFORMED},
-    token::{Token, TokenError},
-    token_header,
+    types::{
+        name::FenceName,
+        token::{Token, TokenError},
+    },
 };
 
 /// The most tokens in one header. Each may cost a request to the database.

@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderMap, HeaderName};
 
-use crate::problem::{ApiError, types::*};
+use super::problem::{ApiError, types::*};
 
 /// The header that has the token in a request, and in the response to an acquisition or a renewal.
 pub const FENCING_TOKEN: HeaderName = HeaderName::from_static("fencing-token");

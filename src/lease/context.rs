@@ -1,7 +1,7 @@
 //! The leases that the caller is running under: those of [`Lease::run`](super::Lease::run),
 //! `LeaseGroup::run`, a job or a leader around it.
 
-use crate::{name::FenceName, token::Token};
+use crate::types::{name::FenceName, token::Token};
 
 tokio::task_local! {
     static HELD: Vec<(FenceName, Token)>;

@@ -10,14 +10,15 @@ use futures::{FutureExt, future::BoxFuture};
 
 use super::{LeaseGrant, Locks, kind::AcquireParams, options::TTL_RANGE};
 use crate::{
-    background_release::{self, UndoGuard},
-    clock::Moment,
     database::{DatabaseError, QueueDeadline},
     error::Error,
     fence::{AcquireRequest, Acquisition},
     lock::{Attempt, QueuePlace, Term},
-    name::FenceName,
-    token::Nonce,
+    runtime::{
+        background_release::{self, UndoGuard},
+        clock::Moment,
+    },
+    types::{name::FenceName, token::Nonce},
 };
 
 /// The longest delay of a request: TCP keepalives close a connection whose client is unreachable for so long.

@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     fence::{Ending, Fence, ForceNote},
     lock::RequestTimeout,
-    name::{FenceName, NameError},
+    types::name::{FenceName, NameError},
 };
 
 /// The maximum length of a reason, in characters.

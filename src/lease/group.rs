@@ -11,10 +11,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{AcquireOptions, Lease, Locks, context};
 use crate::{
-    clock::Moment,
     error::Error,
     fence::{Database, FencedTransaction, Isolation, claim::Claims},
-    name::{FenceName, NameError},
+    runtime::clock::Moment,
+    types::name::{FenceName, NameError},
 };
 
 /// So many fences fit into the lock table of any server, so a smaller group saves the query for its limit.

@@ -9,13 +9,15 @@ use parking_lot::Mutex;
 
 use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, OuterLeases, default_label, kind::AcquireParams};
 use crate::{
-    clock::Moment,
     database::QueueDeadline,
     error::{Error, RefusalReason},
     fence::{TakeCondition, TakeRequest},
     lock::{QueuePlace, Term},
-    name::{FenceName, NameError},
-    token::{Nonce, Token},
+    runtime::clock::Moment,
+    types::{
+        name::{FenceName, NameError},
+        token::{Nonce, Token},
+    },
 };
 
 /// How long the application's `renew` function may take.

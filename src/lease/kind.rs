@@ -7,7 +7,7 @@ use crate::{
     error::Error,
     fence::RunRequest,
     lock::{Attempt, RequestTimeout},
-    name::FenceName,
+    types::name::FenceName,
 };
 
 /// How long a fence can be reserved.

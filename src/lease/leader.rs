@@ -11,7 +11,7 @@ use super::{
 use crate::{
     error::Error,
     fence::Outcome,
-    name::{FenceName, NameError},
+    types::name::{FenceName, NameError},
 };
 
 /// Keeps work that fails at once, for as long as an outage lasts, from running in a tight loop.

@@ -56,16 +56,14 @@ pub use slots::MAX_SLOTS;
 pub use status::DescribedFence;
 
 use crate::{
-    background_release,
-    clock::Moment,
     error::{Error, Refusal},
     fence::{
         Database, FencedTransaction, Isolation, Outcome, Release, Verdict,
         claim::{Claim, Claims, LeaseState},
     },
     lock::{Attempt, RequestTimeout, Term},
-    name::FenceName,
-    token::Token,
+    runtime::{background_release, clock::Moment},
+    types::{name::FenceName, token::Token},
 };
 
 /// How long [`Lease::release`] waits for open transactions of guarded pools.

@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::{error::Error, token::Nonce};
+use crate::{error::Error, types::token::Nonce};
 
 /// The default TTL of a lease: 30 seconds.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(30);

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use crate::{clock::Moment, database::DatabaseError, error::Error, name::FenceName, retry::Backoff};
+use crate::{
+    database::DatabaseError,
+    error::Error,
+    runtime::{clock::Moment, retry::Backoff},
+    types::name::FenceName,
+};
 
 /// Pauses between the attempts during an outage.
 const FIRST_OUTAGE_PAUSE: Duration = Duration::from_millis(100);

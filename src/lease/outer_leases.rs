@@ -5,7 +5,7 @@
 //! lease, and so does `Locks`, but with a scheduled time they fail instead. Both check the token first, since
 //! the same name may be another fence in another database.
 
-use crate::{name::FenceName, token::Token};
+use crate::types::{name::FenceName, token::Token};
 
 /// The variable that `fencegate run` sets for its command.
 pub const LEASES_VARIABLE: &str = "FENCEGATE_LEASES";

@@ -10,12 +10,14 @@ use std::{sync::Arc, time::Duration};
 
 use super::{AcquireOptions, LeaseGrant, LeaseKind, Locks, kind::AcquireParams};
 use crate::{
-    clock::Moment,
     database::DatabaseError,
     error::Error,
     lock::{Attempt, LockRequest, LockService, Poll, RequestTimeout, Term},
-    name::FenceName,
-    token::{Secret, Token},
+    runtime::clock::Moment,
+    types::{
+        name::FenceName,
+        token::{Secret, Token},
+    },
 };
 
 /// How long the holder of a lock may take to get its token. A takeover waits up to four seconds for writers.

@@ -23,11 +23,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{AcquireOptions, Lease, LeaseProvider, Locks, MAX_SLOTS, context, locks::UNLIMITED_WAIT};
 use crate::{
-    clock::Moment,
     database::DatabaseError,
     error::Error,
     fence::{Outcome, ShareAdvice, ShareRequest},
-    name::{FenceName, NameError},
+    runtime::clock::Moment,
+    types::name::{FenceName, NameError},
 };
 
 /// The pause between two polls, between two calls of work that returns, and after the work's first failure.

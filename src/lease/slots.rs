@@ -7,11 +7,11 @@ use std::{collections::HashSet, time::Duration};
 
 use super::{AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, kind::AcquireParams};
 use crate::{
-    clock::Moment,
     database::DatabaseError,
     error::Error,
     lock::{Attempt, Poll},
-    name::{FenceName, NameError},
+    runtime::clock::Moment,
+    types::name::{FenceName, NameError},
 };
 
 /// The maximum number of slots of a semaphore.

@@ -12,7 +12,7 @@ use crate::{
     database::QueueDeadline,
     error::Error,
     fence::{FenceState, Fences},
-    name::FenceName,
+    types::name::FenceName,
 };
 
 /// The cache is emptied when it reaches this number of fences.

@@ -14,7 +14,7 @@ use crate::{
     error::{Error, LockHolder},
     fence::{Fence, Holding},
     lock::{LockStatus, RequestTimeout},
-    name::{FenceName, NameError},
+    types::name::{FenceName, NameError},
 };
 
 /// The timeout for querying the locks of a whole list of fences, and again for counting their waiters.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::server_url::decode;
+use crate::net::server_url::decode;
 
 const PARAMETER_RULE: &str = "its only allowed parameters are ca, cert and key, each with the name of a file";
 

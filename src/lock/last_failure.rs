@@ -3,7 +3,7 @@
 
 use parking_lot::Mutex;
 
-use crate::clock::Moment;
+use crate::runtime::clock::Moment;
 
 #[derive(Debug, Default)]
 pub(super) struct LastFailure(Mutex<Option<(Moment, String)>>);

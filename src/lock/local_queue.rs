@@ -13,7 +13,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
 use super::Attempt;
-use crate::{clock::Moment, name::FenceName, retry::Backoff};
+use crate::{
+    runtime::{clock::Moment, retry::Backoff},
+    types::name::FenceName,
+};
 
 /// Bounds of the exponential backoff between two polls. A notification of a release ends a pause early.
 const FIRST_POLL_PAUSE: Duration = Duration::from_millis(5);

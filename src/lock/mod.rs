@@ -55,11 +55,13 @@ pub use request_timeout::RequestTimeout;
 pub use server_facts::{Facts, Server};
 
 use crate::{
-    clock::Moment,
     database::DatabaseId,
     error::{Error, LockHolder},
-    name::FenceName,
-    token::{LockOwner, Nonce, Secret},
+    runtime::clock::Moment,
+    types::{
+        name::FenceName,
+        token::{LockOwner, Nonce, Secret},
+    },
 };
 
 /// Prefix of all lock keys, unless the URL names another one.

@@ -33,8 +33,11 @@ use super::{
     slow_servers::HEDGE_DELAY,
 };
 use crate::{
-    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName,
-    server_url::UrlSource, token::LockOwner,
+    database::DatabaseId,
+    error::Error,
+    net::server_url::UrlSource,
+    runtime::{background_release, clock::Moment},
+    types::{name::FenceName, token::LockOwner},
 };
 
 /// How often a request is repeated after its wait, while it is refused although no client has a majority.

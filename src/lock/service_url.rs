@@ -5,8 +5,8 @@
 use std::net::Ipv6Addr;
 
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-use crate::server_url::decode;
-use crate::{server_url::split_login, text};
+use crate::net::server_url::decode;
+use crate::{net::server_url::split_login, text};
 
 /// For `a/prefix,b/prefix`, which would otherwise name only the server `a`.
 pub const COMMA_IN_PATH: &str = "a comma must not follow the servers: list all servers first, and write the \

@@ -19,7 +19,7 @@ use tokio::{sync::Mutex, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::slow_servers::{HEDGE_DELAY, find_faster_connection};
-use crate::{clock::Moment, retry::hedge};
+use crate::runtime::{clock::Moment, retry::hedge};
 
 /// The head start of the probe on the old connection, so that a new connection cannot win by chance against
 /// one that works.

@@ -10,7 +10,7 @@ use std::{io, time::Duration};
 use tokio::time::{sleep, timeout};
 
 use super::RequestTimeout;
-use crate::retry::hedge;
+use crate::runtime::retry::hedge;
 
 /// How long a server may be silent before another server, or another connection, is tried as well.
 pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);

@@ -12,7 +12,8 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 use tracing::{Dispatch, Instrument, dispatcher, instrument::WithSubscriber, subscriber::NoSubscriber};
 
-use crate::{clock::Moment, name::FenceName, retry::Backoff};
+use super::{clock::Moment, retry::Backoff};
+use crate::types::name::FenceName;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 /// Short, because after an outage the next holder waits for the release.

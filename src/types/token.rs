@@ -11,7 +11,8 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use crate::{name::FenceName, text};
+use super::name::FenceName;
+use crate::text;
 
 /// A number of 19 digits, a hyphen, a secret of 32 digits.
 const MAX_TOKEN_LENGTH: usize = 19 + 1 + 32;

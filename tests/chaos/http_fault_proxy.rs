@@ -48,7 +48,7 @@ impl HttpFaultProxy {
     /// Starts a proxy to the gateway on this port, which need not be up yet.
     pub async fn start(port: u16) -> Self {
         // Another HTTP client of this process may have installed it already.
-        fencegate::internal::tls_provider::install_ring();
+        fencegate::internal::net::tls_provider::install_ring();
         let state = Arc::new(ProxyState {
             upstream: format!("http://127.0.0.1:{port}"),
             http: reqwest::Client::builder().no_proxy().build().unwrap(),

@@ -5,10 +5,10 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use fencegate::internal::{
+    api::overview::check_lock_service,
     connect::open_lock_service,
     lock::{LockRequest, LockService},
-    overview::check_lock_service,
-    token::LockOwner,
+    types::token::LockOwner,
 };
 use testkit::{
     Etcd, LockCalls, Redis,

@@ -9,13 +9,13 @@ use fencegate::{
         WriteOptions,
     },
     internal::{
+        api::overview::{Overview, check_lock_service, describe_servers},
         fence::{
             ForceNote, MisplacedToken, NameFilter, ProtectedTable, Verdict,
             rejections::{RejectionLog, RejectionSource, rejection_reason},
         },
         lease::{LeaseGrant, LeaseKind, LeaseProvider},
         lock::{RequestTimeout, Term},
-        overview::{Overview, check_lock_service, describe_servers},
     },
 };
 use fencegate_gateway::store::{

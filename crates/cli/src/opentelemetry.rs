@@ -133,7 +133,7 @@ mod export {
             anyhow::bail!("OTEL_TRACES_EXPORTER is {exporters}, and only otlp and none are supported");
         }
         // Fails if a TLS provider is installed already.
-        fencegate::internal::tls_provider::install_ring();
+        fencegate::internal::net::tls_provider::install_ring();
         let exporter = opentelemetry_otlp::SpanExporter::builder()
             .with_http()
             .build()

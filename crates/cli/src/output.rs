@@ -8,7 +8,7 @@ use std::{
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::{ColumnConstraint, Table, Width};
-pub use fencegate::internal::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE};
+pub use fencegate::internal::api::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE};
 use fencegate::{client::HolderInfo, internal::text::for_terminal};
 use serde::Serialize;
 

@@ -6,7 +6,7 @@ use fencegate::{
     Error, FenceName, LockStatus,
     internal::{
         lock::{Attempt, Lock, LockRequest, LockService, RequestTimeout, Term},
-        token::LockOwner,
+        types::token::LockOwner,
     },
 };
 

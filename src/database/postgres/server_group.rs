@@ -7,7 +7,7 @@ use super::{
     primary_search::PrimarySearch, server_facts::ServerFacts, server_list::ServerList,
     sqlx_gaps::settings::ConnectionSettings, timeouts::CONNECT_TIMEOUT,
 };
-use crate::{database::DatabaseError, server_url::UrlSource};
+use crate::{database::DatabaseError, net::server_url::UrlSource};
 
 /// The servers of a URL: how the pool connects to them, its search for the primary, and what it has learned
 /// about them.

@@ -10,7 +10,7 @@ use super::{
     direct_session,
     sqlx_gaps::settings::{CertificateFiles, ConnectionSettings},
 };
-use crate::server_url::UrlSource;
+use crate::net::server_url::UrlSource;
 
 /// The connection options of each server. The list is never empty.
 pub(super) struct ServerList(Mutex<ListState>);
@@ -125,7 +125,7 @@ fn for_fencegate(server: PgConnectOptions) -> PgConnectOptions {
     // default.
     #[cfg(feature = "zookeeper-tls")]
     if matches!(server.get_ssl_mode(), sqlx::postgres::PgSslMode::VerifyCa) {
-        let _ = crate::tls_provider::require();
+        let _ = crate::net::tls_provider::require();
     }
     // PgBouncer refuses `extra_float_digits` by default.
     let server = direct_session::with_proof(server).extra_float_digits(None);

@@ -111,7 +111,12 @@ impl SqliteFile {
                 copy => break copy?,
             }
         };
-        let mut run = format!("{} {}:{}", crate::clock::boot().0, metadata.dev(), metadata.ino());
+        let mut run = format!(
+            "{} {}:{}",
+            crate::runtime::clock::boot().0,
+            metadata.dev(),
+            metadata.ino()
+        );
         if !copy.is_nil() {
             run = format!("{run} {copy}");
         }

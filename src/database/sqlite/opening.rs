@@ -15,7 +15,7 @@ use super::{
     BUSY_TIMEOUT, DatabaseError,
     migrations::{self, Tables},
 };
-use crate::retry::Backoff;
+use crate::runtime::retry::Backoff;
 
 /// How long opening a file waits for other processes. SQLite has no queue, so when many of them set up a new
 /// file at once, one can miss its turn for longer than [`BUSY_TIMEOUT`].

@@ -11,7 +11,7 @@ use super::{DatabaseError, SharingLock};
 /// Returns [`DatabaseError::Url`] with the cause and the remedy.
 pub fn check_sharing(path: &Path) -> Result<Option<SharingLock>, DatabaseError> {
     // The others would take this process's leases for those of an earlier boot, and the other way round.
-    if cfg!(target_os = "linux") && crate::clock::boot().0.is_empty() {
+    if cfg!(target_os = "linux") && crate::runtime::clock::boot().0.is_empty() {
         return Err(DatabaseError::Url(format!(
             "this process cannot read /proc/sys/kernel/random/boot_id, so a lock in {} could have two \
              holders: mount all of /proc, and remove ProcSubset=pid from a systemd unit",

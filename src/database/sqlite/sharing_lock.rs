@@ -88,7 +88,7 @@ fn own_byte(path: &Path) -> io::Result<i32> {
         .ok_or(io::ErrorKind::IsADirectory)?;
     let folder = folder.metadata()?;
     let hash = Sha256::new()
-        .chain_update(crate::clock::boot().0)
+        .chain_update(crate::runtime::clock::boot().0)
         .chain_update(folder.dev().to_be_bytes())
         .chain_update(folder.ino().to_be_bytes())
         .chain_update(name.as_bytes())

@@ -23,8 +23,7 @@ use crate::{
         Database, FencedTransaction, Isolation,
         claim::{Claims, LeaseState},
     },
-    name::FenceName,
-    token::Token,
+    types::{name::FenceName, token::Token},
 };
 
 /// Makes every `commit` fail that does not close this cursor first, because Postgres runs the query of a held

@@ -16,7 +16,7 @@ use crate::{
         recent_times::TimeOutcome,
         rejections::{StoredRejection, read_rejection},
     },
-    name::FenceName,
+    types::name::FenceName,
 };
 
 /// The condition of a [`NameFilter`].

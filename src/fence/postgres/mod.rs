@@ -35,9 +35,11 @@ use crate::{
         postgres::{self as database, Timestamp},
     },
     error::Error,
-    name::FenceName,
     text,
-    token::{Nonce, Secret, Token, TokenDigest},
+    types::{
+        name::FenceName,
+        token::{Nonce, Secret, Token, TokenDigest},
+    },
 };
 
 /// Terminates a lease's writers with the caller's rights. `fencegate.force_release` has only those of the

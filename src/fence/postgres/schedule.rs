@@ -12,8 +12,7 @@ use crate::{
     fence::{
         FencedTransaction, JobTransaction, Outcome, RunEnd, RunRequest, RunState, ScheduledTime, Verdict,
     },
-    name::FenceName,
-    token::Token,
+    types::{name::FenceName, token::Token},
 };
 
 pub(super) async fn done_for(pool: &PrimaryPool, fence: &FenceName) -> Result<Option<ScheduledTime>, Error> {

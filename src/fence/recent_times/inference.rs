@@ -13,7 +13,7 @@ use crate::{
     database::QueueDeadline,
     error::Error,
     fence::{Ending, Fences, RunState, ScheduledTime},
-    name::FenceName,
+    types::name::FenceName,
 };
 
 const MAX_TIMES: usize = 30;

@@ -18,8 +18,7 @@ use crate::{
         recent_times::{self, TimeOutcome},
         rejections::{Rejection, StoredRejection},
     },
-    name::FenceName,
-    token::TokenDigest,
+    types::{name::FenceName, token::TokenDigest},
 };
 
 /// The maximum number of rows in the table `rejection`.

@@ -13,8 +13,10 @@ use super::{
 use crate::{
     database::sqlite::SqliteTransaction,
     error::Error,
-    name::FenceName,
-    token::{Nonce, Secret, Token},
+    types::{
+        name::FenceName,
+        token::{Nonce, Secret, Token},
+    },
 };
 
 /// A row of `current_token`.

@@ -6,8 +6,10 @@ use crate::{
     database::sqlite::{SqliteFile, SqliteTransaction},
     error::Error,
     fence::{Database, FencedTransaction, Isolation, Refusal, RefusalReason},
-    name::FenceName,
-    token::{Token, TokenDigest},
+    types::{
+        name::FenceName,
+        token::{Token, TokenDigest},
+    },
 };
 
 /// Checks that the token is the current one. In a transaction that began with `begin immediate` this stays

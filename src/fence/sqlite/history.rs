@@ -16,8 +16,10 @@ use super::{
 use crate::{
     error::Error,
     fence::{Ending, ForceNote, Holding, Outcome, Release, RunState},
-    name::FenceName,
-    token::{Token, TokenDigest},
+    types::{
+        name::FenceName,
+        token::{Token, TokenDigest},
+    },
 };
 
 /// A shorter lease that ended cleanly is left out, unless it is a job, or has replaced an expired one.

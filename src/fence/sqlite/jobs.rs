@@ -7,8 +7,7 @@ use crate::{
     database::{DatabaseError, QueueDeadline},
     error::Error,
     fence::{Jobs, Outcome, Release, RunEnd, RunRequest, RunState, ScheduledTime},
-    name::FenceName,
-    token::Token,
+    types::{name::FenceName, token::Token},
 };
 
 #[async_trait]

@@ -19,8 +19,10 @@ use crate::{
         AcquireRequest, Acquisition, Fence, FenceState, Fences, ForceNote, Outcome, Release, RunEnd,
         TakeCondition, TakeRequest, Verdict,
     },
-    name::FenceName,
-    token::{Token, TokenDigest},
+    types::{
+        name::FenceName,
+        token::{Token, TokenDigest},
+    },
 };
 
 #[async_trait]

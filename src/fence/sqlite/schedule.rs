@@ -12,8 +12,10 @@ use crate::{
     database::{DatabaseError, sqlite::SqliteTransaction},
     error::{Error, Refusal, RefusalReason},
     fence::{FencedTransaction, JobTransaction, Outcome, RunRequest, RunState, ScheduledTime, Verdict},
-    name::FenceName,
-    token::{Token, TokenDigest},
+    types::{
+        name::FenceName,
+        token::{Token, TokenDigest},
+    },
 };
 
 /// How long a success is kept after it was stored, within [`MAX_RECORDS`].

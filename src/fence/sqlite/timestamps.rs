@@ -5,7 +5,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 
 use super::unexpected;
-use crate::{clock, error::Error};
+use crate::{error::Error, runtime::clock};
 
 /// Returns the milliseconds since the machine has booted, or since 1970 if the system has no boot id.
 pub(super) fn boot_clock() -> i64 {

@@ -9,8 +9,7 @@ use crate::{
     error::{Error, Refusal, RefusalReason},
     lease::LOCK_WITHOUT_TOKEN,
     lock::admission::OVERLOADED,
-    name::NameError,
-    token::TokenError,
+    types::{name::NameError, token::TokenError},
 };
 
 impl From<NameError> for ApiError {

@@ -12,8 +12,12 @@ use std::{fmt, time::Duration};
 use axum::http::HeaderName;
 
 use crate::{
-    database::SqlState, error::LockHolder, fence::MisplacedToken, lease::SkipReason, name::FenceName,
-    problem_details::FailedLine, violation::Violation,
+    api::{problem_details::FailedLine, violation::Violation},
+    database::SqlState,
+    error::LockHolder,
+    fence::MisplacedToken,
+    lease::SkipReason,
+    types::name::FenceName,
 };
 pub use types::ProblemType;
 

@@ -6,7 +6,7 @@ use axum::{
 };
 
 use super::{ApiError, types::OUTCOME_UNKNOWN};
-use crate::problem_details::{HolderInfo, ProblemDetails};
+use crate::api::problem_details::{HolderInfo, ProblemDetails};
 
 impl ApiError {
     /// Renders the response. `fence` is the fence in the path, and `headers` are those that the response

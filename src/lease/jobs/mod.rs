@@ -17,12 +17,16 @@ use super::{
     outages::{despite_outages, is_outage},
 };
 use crate::{
-    background_release::{self, UndoGuard},
-    clock::Moment,
     error::Error,
     fence::{Outcome, ScheduledTime, ScheduledTimeError},
-    name::{FenceName, NameError},
-    token::Nonce,
+    runtime::{
+        background_release::{self, UndoGuard},
+        clock::Moment,
+    },
+    types::{
+        name::{FenceName, NameError},
+        token::Nonce,
+    },
 };
 
 /// How long a job waits for a server that restarts.

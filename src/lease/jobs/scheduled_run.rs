@@ -11,8 +11,6 @@ use uuid::Uuid;
 
 use super::{RunOptions, Skip};
 use crate::{
-    background_release::{self, UndoGuard},
-    clock::Moment,
     database::QueueDeadline,
     error::Error,
     fence::{RunRequest, ScheduledTime, ScheduledTimeError},
@@ -21,8 +19,12 @@ use crate::{
         outages::is_outage,
     },
     lock::{Attempt, Poll, RequestTimeout},
-    name::{FenceName, NameError},
-    retry::Backoff,
+    runtime::{
+        background_release::{self, UndoGuard},
+        clock::Moment,
+        retry::Backoff,
+    },
+    types::name::{FenceName, NameError},
 };
 
 /// Backoff of a client that waits for a running job. It polls instead of queueing, because the running job

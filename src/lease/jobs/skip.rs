@@ -9,7 +9,7 @@ use crate::{
     error::{Error, LockHolder},
     fence::{Ending, Fence, RunRequest, RunState, ScheduledTime},
     lease::Locks,
-    name::{FenceName, NameError},
+    types::name::{FenceName, NameError},
 };
 
 /// Describes why a run of a job was skipped. It displays as a sentence for your log.

@@ -7,14 +7,12 @@ use tokio::time::timeout;
 
 use super::MAX_JOB_OUTAGE;
 use crate::{
-    background_release,
-    clock::Moment,
     error::Error,
     fence::{JobTransaction, Outcome, RunEnd, Verdict, claim::LeaseState},
     lease::{DEFAULT_TTL, Lease, LeaseProvider, Locks, OPEN_TRANSACTION_TIMEOUT},
     lock::RequestTimeout,
-    name::FenceName,
-    token::Token,
+    runtime::{background_release, clock::Moment},
+    types::{name::FenceName, token::Token},
 };
 
 /// How long a run whose work has failed waits for its verdict. Its caller gets an error in any case.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{Admission, Turn};
-use crate::{clock::Moment, database::QueueDeadline, error::Error, lock::RequestTimeout};
+use crate::{database::QueueDeadline, error::Error, lock::RequestTimeout, runtime::clock::Moment};
 
 /// One caller's attempt to acquire, renew or release a lease, including its retries. An acquisition that is
 /// part of another one, such as that of a job or a slot, shares the outer attempt.

@@ -6,10 +6,9 @@ use uuid::Uuid;
 
 use super::{queue::QueueKey, session::EtcdSession};
 use crate::{
-    clock::Moment,
     lock::{Lock, LockRequest, Term},
-    name::FenceName,
-    token::LockOwner,
+    runtime::clock::Moment,
+    types::{name::FenceName, token::LockOwner},
 };
 
 /// Minimum number of held locks at which the expired ones are removed.

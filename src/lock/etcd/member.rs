@@ -11,12 +11,12 @@ use super::{
     url::EtcdUrl,
 };
 use crate::{
-    clock::Moment,
     lock::{
         certificates::Certificates,
         shared_connection::{Connect, SharedConnection},
     },
-    server_url::UrlSource,
+    net::server_url::UrlSource,
+    runtime::clock::Moment,
 };
 
 /// The interval of HTTP/2 pings. They are only sent while a request, a watch or a keep-alive stream is open.

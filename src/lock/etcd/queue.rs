@@ -11,14 +11,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{EtcdLocks, connection::EtcdConnection, held_error, session::EtcdSession};
 use crate::{
-    background_release::{self, UndoGuard},
-    batches::Priority,
-    clock::Moment,
     database::DatabaseId,
     error::Error,
     lock::{Attempt, LockRequest, LockServiceAdmin, RequestTimeout, Term},
-    name::FenceName,
-    token::LockOwner,
+    runtime::{
+        background_release::{self, UndoGuard},
+        batches::Priority,
+        clock::Moment,
+    },
+    types::{name::FenceName, token::LockOwner},
 };
 
 /// After this time in the queue, a waiter moves its key to a session with a short TTL. Otherwise the key of a

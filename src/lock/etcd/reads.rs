@@ -15,9 +15,9 @@ use super::{
     errors::{copy_transient, is_transient},
 };
 use crate::{
-    batches::{Batches, Priority},
     error::Error,
     lock::RequestTimeout,
+    runtime::batches::{Batches, Priority},
 };
 
 /// How long a batch holds up the next one. A slow member therefore delays a read by only one round trip.

@@ -8,11 +8,10 @@ use parking_lot::Mutex;
 
 use super::{client::EtcdClient, connection::EtcdConnection, errors::is_lease_not_found};
 use crate::{
-    background_release,
-    clock::Moment,
     error::Error,
     lock::{RequestTimeout, Term},
-    name::FenceName,
+    runtime::{background_release, clock::Moment},
+    types::name::FenceName,
 };
 
 /// A session with less than this fraction of its TTL left is renewed before it is used.

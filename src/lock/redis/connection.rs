@@ -18,7 +18,7 @@ use crate::{
         shared_connection::{Connect, OpenConnection, SharedConnection},
         slow_servers::in_time,
     },
-    server_url::UrlSource,
+    net::server_url::UrlSource,
 };
 
 /// Connection to one Redis server or cluster.

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     lock::{certificates::Certificates, first_success::first_success},
-    server_url::UrlSource,
+    net::server_url::UrlSource,
 };
 
 /// How long a new connection to a cluster waits for each server. It then does without that server at first.

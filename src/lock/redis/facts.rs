@@ -7,8 +7,8 @@ use time::OffsetDateTime;
 
 use super::{connection::RedisConnection, connector::hello};
 use crate::{
-    clock::Moment,
     lock::{Facts, RequestTimeout},
+    runtime::clock::Moment,
 };
 
 /// Fields of `INFO` that `fencegate doctor` judges.

@@ -48,8 +48,11 @@ use super::{
     slow_servers::{HEDGE_DELAY, in_time},
 };
 use crate::{
-    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName, retry::Backoff,
-    server_url::UrlSource, token::LockOwner,
+    database::DatabaseId,
+    error::Error,
+    net::server_url::UrlSource,
+    runtime::{background_release, clock::Moment, retry::Backoff},
+    types::{name::FenceName, token::LockOwner},
 };
 
 /// The prefix of the value of each lock that fencegate creates.

@@ -10,9 +10,12 @@ use url::form_urlencoded;
 
 use crate::{
     error::Error,
-    lock::service_url::{COMMA_IN_PATH, ServerUrl},
-    lock::{DEFAULT_PREFIX, certificates::CertificateFiles},
-    server_url::UrlSource,
+    lock::{
+        DEFAULT_PREFIX,
+        certificates::CertificateFiles,
+        service_url::{COMMA_IN_PATH, ServerUrl},
+    },
+    net::server_url::UrlSource,
 };
 
 const SCHEME_HINT: &str = "write redis://, redis+sentinel:// or redlock://; for TLS, rediss://, \
@@ -118,7 +121,7 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
         kind => (kind, false),
     };
     if is_tls {
-        crate::tls_provider::require()?;
+        crate::net::tls_provider::require()?;
     }
     let query = url.query.unwrap_or_default();
     let (login, hosts) = (url.login.unwrap_or_default(), &url.servers);

@@ -12,7 +12,7 @@ use super::{
     tls::ZookeeperTls,
     url::{ZookeeperUrl, url_error},
 };
-use crate::{error::Error, lock::certificates::with_certificate_problem, server_url::UrlSource};
+use crate::{error::Error, lock::certificates::with_certificate_problem, net::server_url::UrlSource};
 
 /// The minimum time for which a server may be silent before the client library switches to another one.
 const MIN_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);

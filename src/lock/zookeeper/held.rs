@@ -15,11 +15,9 @@ use super::{
     session::Session,
 };
 use crate::{
-    background_release,
-    clock::Moment,
     lock::{Lock, RequestTimeout, Term, slow_servers::in_time},
-    name::FenceName,
-    token::LockOwner,
+    runtime::{background_release, clock::Moment},
+    types::{name::FenceName, token::LockOwner},
 };
 
 /// When the expiry task first checks that its znode still exists. The pauses double. If another process has

@@ -62,8 +62,12 @@ use super::{
     RequestTimeout, Server, Term, keep_lock_of_other_database, slow_servers::in_time,
 };
 use crate::{
-    background_release, clock::Moment, database::DatabaseId, error::Error, lock::service_url::host_and_port,
-    name::FenceName, server_url::UrlSource, token::LockOwner,
+    database::DatabaseId,
+    error::Error,
+    lock::service_url::host_and_port,
+    net::server_url::UrlSource,
+    runtime::{background_release, clock::Moment},
+    types::{name::FenceName, token::LockOwner},
 };
 
 /// The minimum number of attempts for a request that keeps losing its znode, even if its wait has timed out.

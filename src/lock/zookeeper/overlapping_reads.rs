@@ -16,7 +16,7 @@ use tokio::{sync::watch, time::timeout};
 use zookeeper_client::Error as ZkError;
 
 use super::session::Session;
-use crate::{clock::Moment, lock::RequestTimeout};
+use crate::{lock::RequestTimeout, runtime::clock::Moment};
 
 /// How many reads are sent in one TTL. Some clients give up on a renewal after a quarter of the TTL, and two
 /// reads fit into that time.

@@ -24,15 +24,13 @@ use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, Permissi
 
 use super::connector::SessionConnector;
 use crate::{
-    background_release,
-    clock::Moment,
     database::DatabaseId,
     lock::{
         Attempt, LockRequest, RequestTimeout,
         slow_servers::{find_faster_connection, in_time},
     },
-    name::FenceName,
-    token::LockOwner,
+    runtime::{background_release, clock::Moment},
+    types::{name::FenceName, token::LockOwner},
 };
 
 /// The pause between two probes of a session, and how long a probe may take before a stand-in is sought.

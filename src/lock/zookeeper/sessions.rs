@@ -20,14 +20,16 @@ use zookeeper_client::Error as ZkError;
 
 use super::{connector::SessionConnector, session::Session};
 use crate::{
-    clock::Moment,
     error::Error,
     lock::{
         RequestTimeout,
         last_failure::LastFailure,
         slow_servers::{HEDGE_DELAY, no_answer},
     },
-    retry::{Backoff, hedge},
+    runtime::{
+        clock::Moment,
+        retry::{Backoff, hedge},
+    },
 };
 
 /// How long it may take to begin a session. A server that has just started loads its TLS code during the

@@ -32,7 +32,7 @@ impl ZookeeperTls {
     /// Reads the files.
     pub(super) fn load(files: &CertificateFiles) -> Result<Self, String> {
         // Two libraries are compiled in, and the client library uses the default one.
-        crate::tls_provider::install_ring();
+        crate::net::tls_provider::install_ring();
         let Some(ca) = &files.ca else {
             return Err("add ?ca=FILE with the authority that signed the servers' certificates".into());
         };

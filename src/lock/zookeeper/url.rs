@@ -6,9 +6,12 @@ use rustls::pki_types::ServerName;
 
 use crate::{
     error::Error,
-    lock::service_url::{ServerUrl, host_and_port},
-    lock::{DEFAULT_PREFIX, certificates::CertificateFiles},
-    name::FenceName,
+    lock::{
+        DEFAULT_PREFIX,
+        certificates::CertificateFiles,
+        service_url::{ServerUrl, host_and_port},
+    },
+    types::name::FenceName,
 };
 
 const URL_FORMAT: &str = "write zookeeper://host:2181,host:2181/prefix, where the prefix is optional";

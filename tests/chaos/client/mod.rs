@@ -9,7 +9,7 @@ mod stalled_write;
 
 use std::{sync::Arc, time::Duration};
 
-use fencegate::{FenceName, Locks, Token, client::Client as GatewayClient, internal::clock::Moment};
+use fencegate::{FenceName, Locks, Token, client::Client as GatewayClient, internal::runtime::clock::Moment};
 use serde::{Deserialize, Serialize};
 use testkit::random::Random;
 

@@ -2,7 +2,7 @@
 
 use fencegate::internal::{
     lock::{LockRequest, RequestTimeout},
-    token::LockOwner,
+    types::token::LockOwner,
 };
 use testkit::{LockCalls, backend::name, wait_for_releases};
 

@@ -4,7 +4,7 @@ use std::{future::poll_fn, pin::Pin, task::Poll, time::Duration};
 
 use fencegate::{
     AcquireOptions, FenceName, Locks, Nonce,
-    internal::{clock::Moment, lease::LeaseGrant},
+    internal::{lease::LeaseGrant, runtime::clock::Moment},
 };
 use testkit::backend::name;
 use tokio::task::JoinSet;

@@ -1,6 +1,6 @@
 //! A fence is one lock, whether the database grants the lease or another lock service.
 
-use fencegate::{AcquireOptions, Error, Locks, connect, internal::clock::Moment};
+use fencegate::{AcquireOptions, Error, Locks, connect, internal::runtime::clock::Moment};
 use testkit::{
     backend::name, eventually, eventually::CONDITION_TIMEOUT, postgres::with_long_connect_timeout,
 };

@@ -1,6 +1,6 @@
 //! URLs of databases, and their schemes.
 
-use fencegate::{PrimaryPool, internal::url_scheme};
+use fencegate::{PrimaryPool, internal::net::url_scheme};
 use sqlx::postgres::PgSslMode;
 
 #[test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use fencegate::{
     FenceName,
     internal::{
-        clock::Moment,
         lock::{Attempt, LocalQueues, RequestTimeout},
+        runtime::clock::Moment,
     },
 };
 

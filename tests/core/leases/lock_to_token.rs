@@ -16,10 +16,10 @@ use async_trait::async_trait;
 use fencegate::{
     AcquireOptions, Error, FenceName, LockStatus, Locks, Nonce,
     internal::{
-        clock::Moment,
         database::DatabaseId,
         lock::{Attempt, Lock, LockRequest, LockService, LockServiceAdmin, RequestTimeout, Server, Term},
-        token::LockOwner,
+        runtime::clock::Moment,
+        types::token::LockOwner,
     },
 };
 use futures::future::{BoxFuture, join_all};

@@ -1,6 +1,6 @@
 //! The text form of tokens, and their secrets.
 
-use fencegate::{Nonce, Token, TokenError, internal::token::LockOwner};
+use fencegate::{Nonce, Token, TokenError, internal::types::token::LockOwner};
 
 const SECRET_TEXT: &str = "9f86d081884c7d659a2feaa0c55ad015";
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fencegate::internal::problem::types::PROBLEM_TYPES;
+use fencegate::internal::handler::problem::types::PROBLEM_TYPES;
 use fencegate_gateway::http::OPENAPI_JSON;
 use serde_json::{Value, json};
 

@@ -61,7 +61,7 @@ fn client_config(authority: &Authority, identity: Option<&(String, String)>) -> 
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(parse(&authority.pem())).unwrap();
-    let config = ClientConfig::builder_with_provider(fencegate::internal::tls_provider::ring().into());
+    let config = ClientConfig::builder_with_provider(fencegate::internal::net::tls_provider::ring().into());
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -22,7 +22,7 @@ use fencegate::{
     FenceName,
     internal::{
         lock::{LockRequest, etcd::EtcdLocks},
-        token::LockOwner,
+        types::token::LockOwner,
     },
 };
 use testkit::{Etcd, eventually, eventually::CONDITION_TIMEOUT};

@@ -6,7 +6,7 @@ use fencegate::{
     Error,
     internal::{
         lock::{LockRequest, LockService, RequestTimeout},
-        token::LockOwner,
+        types::token::LockOwner,
     },
 };
 use fencegate_gateway::store::{Change, Condition, StoreError, Value, Write};

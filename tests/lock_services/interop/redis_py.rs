@@ -6,7 +6,7 @@ use fencegate::{
     Error,
     internal::{
         lock::{LockRequest, redis::RedisLocks},
-        token::LockOwner,
+        types::token::LockOwner,
     },
 };
 use testkit::{LockCalls, Redis, eventually::in_time, installed_programs};

@@ -15,7 +15,7 @@ use fencegate::{
     FenceName,
     internal::{
         lock::{LockRequest, redis::RedisLocks},
-        token::LockOwner,
+        types::token::LockOwner,
     },
 };
 use redis::aio::MultiplexedConnection;

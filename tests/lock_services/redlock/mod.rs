@@ -9,7 +9,7 @@ use fencegate::{
     Error,
     internal::{
         lock::{LockRequest, redlock::Redlock},
-        token::LockOwner,
+        types::token::LockOwner,
     },
 };
 use futures::future::join_all;

@@ -2,7 +2,7 @@
 
 use fencegate::internal::{
     lock::{LockRequest, zookeeper::ZookeeperLocks},
-    token::LockOwner,
+    types::token::LockOwner,
 };
 use testkit::{LockCalls, folder};
 

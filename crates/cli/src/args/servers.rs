@@ -12,7 +12,7 @@ use fencegate::{
     Locks,
     internal::{
         connect::{self, UrlSource},
-        url_scheme,
+        net::url_scheme,
     },
 };
 use fencegate_gateway::store::Store;

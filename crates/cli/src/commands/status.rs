@@ -7,9 +7,9 @@ use fencegate::{
     FenceName,
     client::{ClientError, FenceInfo, ServerHealth},
     internal::{
+        api::overview::{JobInfo, Overview, TableRefusalInfo},
         connect::UrlSource,
         fence::{LostProtection, ProtectedTable},
-        overview::{JobInfo, Overview, TableRefusalInfo},
     },
 };
 use serde_json::json;

@@ -19,7 +19,7 @@ pub async fn add_from_metrics(server: &mut Server) {
 
 async fn read_quota(url: &str) -> Option<u64> {
     // reqwest needs a TLS provider even for plain HTTP. This fails if there is one already.
-    fencegate::internal::tls_provider::install_ring();
+    fencegate::internal::net::tls_provider::install_ring();
     let http = reqwest::Client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())

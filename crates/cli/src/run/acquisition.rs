@@ -11,7 +11,7 @@ use fencegate::{
     AcquireOptions, DatabaseError, FenceName, Lease, Outcome,
     internal::{
         lease::{LeaseKind, OuterLeases},
-        retry::Backoff,
+        runtime::retry::Backoff,
     },
 };
 use futures::{FutureExt, future::try_join};

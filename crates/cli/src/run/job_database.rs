@@ -15,7 +15,7 @@ use fencegate::{
     internal::{
         database::postgres::{self, PoolSize, PrimaryPool},
         lease::OuterLeases,
-        url_scheme,
+        net::url_scheme,
     },
 };
 use sqlx::FromRow;

@@ -11,7 +11,7 @@ use std::{
 use anyhow::Context;
 use fencegate::{
     Error, Lease, Outcome,
-    internal::{clock::Moment, fence::Verdict, lease::LeaseProvider},
+    internal::{fence::Verdict, lease::LeaseProvider, runtime::clock::Moment},
     wait_for_releases,
 };
 use futures::FutureExt;

@@ -10,9 +10,9 @@ use axum::http::HeaderName;
 use fencegate::{
     Error, FenceName, RefusalReason, Token,
     internal::{
+        handler::problem::{ApiError, PENDING_WRITE_ADVICE, types::OUTCOME_UNKNOWN},
         lock::Attempt,
-        problem::{ApiError, PENDING_WRITE_ADVICE, types::OUTCOME_UNKNOWN},
-        token::TokenDigest,
+        types::token::TokenDigest,
     },
 };
 use futures::TryFutureExt;

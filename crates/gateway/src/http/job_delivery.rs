@@ -15,10 +15,12 @@ use std::{sync::Arc, time::Duration};
 use fencegate::{
     AcquireOptions, Error, FenceName, Nonce, Skip, SkipReason,
     internal::{
-        background_release::{self, UndoGuard},
-        clock::Moment,
         lease::{LeaseGrant, LeaseKind},
         lock::Attempt,
+        runtime::{
+            background_release::{self, UndoGuard},
+            clock::Moment,
+        },
     },
 };
 use uuid::Uuid;

@@ -15,10 +15,12 @@ use axum::{
 use fencegate::{
     AcquireOptions, FenceName, Nonce,
     internal::{
-        background_release::{self, UndoGuard},
-        clock::Moment,
+        handler::problem::{ApiError, types::HEADER_MALFORMED},
         lease::LeaseKind,
-        problem::{ApiError, types::HEADER_MALFORMED},
+        runtime::{
+            background_release::{self, UndoGuard},
+            clock::Moment,
+        },
     },
 };
 

@@ -9,9 +9,9 @@ use fencegate::{
     Ending, Error, FenceName, Refusal, RefusalReason, Token,
     internal::{
         fence::{MisplacedToken, rejections::rejection_reason},
+        handler::problem::ApiError,
         lock::Term,
-        problem::ApiError,
-        token::TokenDigest,
+        types::token::TokenDigest,
     },
 };
 use tokio::time::timeout;

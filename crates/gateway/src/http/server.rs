@@ -6,7 +6,7 @@ use axum::middleware::from_fn_with_state;
 use axum_server::{Handle, Server, tls_rustls::RustlsAcceptor};
 use fencegate::{
     Locks,
-    internal::{background_release, clock::Moment},
+    internal::runtime::{background_release, clock::Moment},
 };
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;

@@ -3,7 +3,7 @@
 //! What Postgres says about a client's own row goes to the client, and never to the log if it may quote the
 //! row's values. Its other messages go to the log.
 
-use fencegate::internal::problem::{ApiError, types::*};
+use fencegate::internal::handler::problem::{ApiError, types::*};
 
 use crate::store::{MergeError, RowError, StoreError};
 

@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 use fencegate::{
     Error, FenceName, Locks, RecordKey, Refusal, Token,
     internal::{
+        api::bodies::milliseconds,
         fence::rejections::{RejectionLog, RejectionSource, WriteTarget},
-        http_api::milliseconds,
         lease::LeaseGrant,
         lock::Term,
     },

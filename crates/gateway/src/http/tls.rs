@@ -132,7 +132,7 @@ impl fmt::Debug for Tls {
 }
 
 fn load(files: &TlsFiles, texts: &PemTexts) -> Result<ServerConfig, ReferencedFileError> {
-    let provider = Arc::new(fencegate::internal::tls_provider::ring());
+    let provider = Arc::new(fencegate::internal::net::tls_provider::ring());
     let chain = parse_certificates(&files.certificate, &texts.certificate)?;
     let key = PrivateKeyDer::from_pem_slice(texts.key.as_bytes())
         .map_err(|_| ReferencedFileError::new(&files.key, "it contains no unencrypted private key in PEM"))?;

@@ -20,7 +20,7 @@ use fencegate::{
             },
         },
         fence::postgres::{refusal, refusal_query},
-        token::TokenDigest,
+        types::token::TokenDigest,
     },
 };
 use sqlx::{AssertSqlSafe, Connection, Executor, postgres::PgRow};

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use fencegate::{
     DatabaseError, FenceName, PrimaryPool,
-    internal::{database::postgres::STATEMENT_TIMEOUT, retry::Backoff},
+    internal::{database::postgres::STATEMENT_TIMEOUT, runtime::retry::Backoff},
 };
 use tokio::{
     sync::SemaphorePermit,

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use fencegate::{FenceName, RecordKey, Token, internal::token::TokenDigest};
+use fencegate::{FenceName, RecordKey, Token, internal::types::token::TokenDigest};
 
 use crate::store::{
     BulkOperation, Change, Condition, FunctionCall, Limits, MergeError, ResultMemory, RowOperation, Served,

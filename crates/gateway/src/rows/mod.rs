@@ -39,7 +39,7 @@ mod whole_number;
 
 use std::collections::BTreeMap;
 
-pub use fencegate::internal::{
+pub use fencegate::internal::api::{
     store_types::{RowKey, WrittenRows},
     violation::Violation,
 };

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fencegate::{FenceName, internal::token::TokenDigest};
+use fencegate::{FenceName, internal::types::token::TokenDigest};
 use serde_json::value::RawValue;
 
 use super::{Columns, FenceSetting, Function, RowBatch, RowKey, Table, TableFence, columns::Members};

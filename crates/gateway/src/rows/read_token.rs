@@ -3,7 +3,7 @@
 //! `fencegate.refusal` is stable, so it has the statement's snapshot. A snapshot in which the token is
 //! current has all writes of older holders. The check takes no lock that a takeover waits for.
 
-use fencegate::{FenceName, internal::token::TokenDigest};
+use fencegate::{FenceName, internal::types::token::TokenDigest};
 
 use super::builder::{Scope, StatementBuilder};
 use crate::{

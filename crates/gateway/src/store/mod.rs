@@ -23,13 +23,13 @@ use async_trait::async_trait;
 use fencegate::{
     DatabaseError, Error, FenceName, RecordKey, Refusal,
     internal::{
-        http_api::{RecordEntry, rfc3339},
-        token::TokenDigest,
+        api::bodies::{RecordEntry, rfc3339},
+        types::token::TokenDigest,
     },
 };
 use time::OffsetDateTime;
 
-pub use fencegate::internal::store_types::{Condition, Record, Value, Version};
+pub use fencegate::internal::api::store_types::{Condition, Record, Value, Version};
 
 /// A record's metadata, as a list of records returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]

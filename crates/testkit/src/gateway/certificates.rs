@@ -58,7 +58,7 @@ impl Authority {
 
     /// Returns an HTTP client that trusts this authority, and may have a client certificate.
     pub fn http_client(&self, certificate: Option<&(String, String)>) -> reqwest::Client {
-        fencegate::internal::tls_provider::install_ring();
+        fencegate::internal::net::tls_provider::install_ring();
         let mut builder = reqwest::Client::builder()
             .no_proxy()
             .tls_certs_only([Certificate::from_pem(self.pem().as_bytes()).unwrap()])

@@ -29,7 +29,7 @@ pub struct HttpClient {
 impl HttpClient {
     pub fn new(port: u16) -> Self {
         static PROVIDER: Once = Once::new();
-        PROVIDER.call_once(fencegate::internal::tls_provider::install_ring);
+        PROVIDER.call_once(fencegate::internal::net::tls_provider::install_ring);
         let http = reqwest::Client::builder()
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())

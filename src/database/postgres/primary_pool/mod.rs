@@ -44,7 +44,7 @@ use super::{
 };
 use crate::{
     database::{DatabaseError, QueueDeadline},
-    server_url::UrlSource,
+    net::server_url::UrlSource,
 };
 
 /// A pool of connections to the Postgres primary. Clones share the connections, and the pool derefs to sqlx's

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use fencegate::{DatabaseError, FenceName, Token, internal::token::TokenDigest};
+use fencegate::{DatabaseError, FenceName, Token, internal::types::token::TokenDigest};
 use fencegate_gateway::store::{
     Change, Condition, MergePatch, Store, StoreError, Value, Version, Write, WriteResult,
     postgres::PostgresStore,

@@ -15,8 +15,8 @@ use axum::{
 use fencegate::{
     FenceName,
     internal::{
-        http_api::{FailedLine, OperationRequest},
-        problem::{ApiError, types::*},
+        api::bodies::{FailedLine, OperationRequest},
+        handler::problem::{ApiError, types::*},
     },
 };
 use futures::{Stream, StreamExt, TryStreamExt, future::join_all};

@@ -10,7 +10,7 @@ use axum::{
 };
 use fencegate::{
     FenceName,
-    internal::problem::{ApiError, types::*},
+    internal::handler::problem::{ApiError, types::*},
 };
 use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;

@@ -11,9 +11,9 @@ use axum::{
 use fencegate::{
     Error,
     internal::{
+        api::bodies::{FenceInfo, FenceStatus},
         fence::{Fence, NameFilter},
-        http_api::{FenceInfo, FenceStatus},
-        problem::{ApiError, types::*},
+        handler::problem::{ApiError, types::*},
     },
 };
 use serde::{Deserialize, Serialize};

@@ -10,8 +10,8 @@ use axum::{
 use fencegate::{
     FenceName,
     internal::{
-        http_api::CallOperationRequest,
-        problem::{ApiError, types::*},
+        api::bodies::CallOperationRequest,
+        handler::problem::{ApiError, types::*},
     },
 };
 

@@ -15,8 +15,8 @@ use axum::{
 };
 use fencegate::{
     DatabaseError,
-    internal::{
-        http_api::{DependencyHealth, GatewayHealth, ServerHealth, rfc3339},
+    internal::api::{
+        bodies::{DependencyHealth, GatewayHealth, ServerHealth, rfc3339},
         overview,
     },
 };

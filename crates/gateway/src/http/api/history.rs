@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
 use fencegate::internal::{
-    http_api::{HistoryEntry, ScheduledTimeList, milliseconds},
-    overview::{ClientInfo, Overview},
-    problem::ApiError,
+    api::{
+        bodies::{HistoryEntry, ScheduledTimeList, milliseconds},
+        overview::{ClientInfo, Overview},
+    },
+    handler::problem::ApiError,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

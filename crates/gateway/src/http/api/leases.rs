@@ -13,14 +13,16 @@ use axum::{
 use fencegate::{
     AcquireOptions, Error, FenceName, Nonce, ScheduledTime,
     internal::{
-        fence::{ForceNote, RunRequest},
-        http_api::{
-            LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, RUN_REASON, RUN_SUCCEEDED, milliseconds,
+        api::{
+            bodies::{
+                LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, RUN_REASON, RUN_SUCCEEDED, milliseconds,
+            },
+            overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
         },
+        fence::{ForceNote, RunRequest},
+        handler::problem::{ApiError, types::*},
         lease::{LeaseGrant, LeaseKind},
         lock::Attempt,
-        overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
-        problem::{ApiError, types::*},
     },
 };
 use futures::FutureExt;

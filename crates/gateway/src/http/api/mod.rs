@@ -24,7 +24,7 @@ use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
-use fencegate::internal::problem::{ApiError, types::*};
+use fencegate::internal::handler::problem::{ApiError, types::*};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{

@@ -11,8 +11,8 @@ use axum::{
 use fencegate::{
     FenceName, RecordKey,
     internal::{
-        http_api::{RecordEntry, WrittenRecord},
-        problem::{ApiError, types::*},
+        api::bodies::{RecordEntry, WrittenRecord},
+        handler::problem::{ApiError, types::*},
     },
 };
 use serde::Serialize;

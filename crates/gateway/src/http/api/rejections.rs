@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{extract::State, response::Response};
 use fencegate::{
     FenceName,
-    internal::{http_api::RejectionInfo, problem::ApiError},
+    internal::{api::bodies::RejectionInfo, handler::problem::ApiError},
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
-use fencegate::internal::problem::{ApiError, types::NOT_ALLOWED};
+use fencegate::internal::handler::problem::{ApiError, types::NOT_ALLOWED};
 
 use super::rows::{json_response, served_table, table_path};
 use crate::{

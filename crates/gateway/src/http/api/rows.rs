@@ -12,8 +12,8 @@ use axum::{
 use fencegate::{
     FenceName,
     internal::{
-        http_api::{RowOperationKind, RowOperationRequest, WrittenRow},
-        problem::{ApiError, types::*},
+        api::bodies::{RowOperationKind, RowOperationRequest, WrittenRow},
+        handler::problem::{ApiError, types::*},
     },
 };
 use serde::Serialize;

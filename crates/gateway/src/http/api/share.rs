@@ -6,9 +6,9 @@ use axum::{extract::State, response::Response};
 use fencegate::{
     Error, FenceName,
     internal::{
+        api::bodies::ShareResponse,
         fence::ShareRequest,
-        http_api::ShareResponse,
-        problem::{ApiError, types::*},
+        handler::problem::{ApiError, types::*},
     },
 };
 use serde::Deserialize;

@@ -11,11 +11,11 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use fencegate::{
     FenceName,
     internal::{
-        http_api::{
+        api::bodies::{
             CallOperationRequest, CompleteOperationRequest, JsonText, OperationKind, OperationRequest,
             OperationResult, RowOperationRequest, TransactionResult,
         },
-        problem::{ApiError, types::*},
+        handler::problem::{ApiError, types::*},
     },
 };
 use serde::{Deserialize, de::IgnoredAny};

@@ -1,7 +1,7 @@
 //! Errors for requests that match no route. They name the right path after a common mistake.
 
 use axum::http::{Method, Uri};
-use fencegate::internal::problem::{ApiError, types::METHOD_NOT_ALLOWED};
+use fencegate::internal::handler::problem::{ApiError, types::METHOD_NOT_ALLOWED};
 
 use crate::http::extract::{path, route_not_found};
 

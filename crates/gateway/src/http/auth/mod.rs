@@ -31,7 +31,7 @@ use std::{
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum_server::tls::TlsInfo;
-use fencegate::internal::problem::{ApiError, types::UNAUTHENTICATED};
+use fencegate::internal::handler::problem::{ApiError, types::UNAUTHENTICATED};
 use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 

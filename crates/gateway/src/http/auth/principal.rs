@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{extract::FromRequestParts, http::request::Parts};
 use fencegate::{
     FenceName,
-    internal::problem::{ApiError, types::FORBIDDEN},
+    internal::handler::problem::{ApiError, types::FORBIDDEN},
 };
 
 use super::{ApiKeyId, AuthenticatedClient, Right, Rights};

@@ -10,7 +10,7 @@ use axum::{
     response::Response,
 };
 use fencegate::internal::{
-    problem::{ApiError, types::*},
+    handler::problem::{ApiError, types::*},
     text,
 };
 use futures::StreamExt;

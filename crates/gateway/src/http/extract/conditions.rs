@@ -6,7 +6,7 @@
 use std::{fmt::Write as _, time::SystemTime};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use fencegate::internal::problem::{ApiError, ProblemType, types::*};
+use fencegate::internal::handler::problem::{ApiError, ProblemType, types::*};
 use httpdate::HttpDate;
 
 use crate::store::{Condition, StoreError, Version};

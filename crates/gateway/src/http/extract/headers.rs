@@ -3,7 +3,7 @@
 use std::fmt;
 
 use axum::http::{HeaderMap, HeaderName, header};
-use fencegate::internal::problem::{ApiError, types::*};
+use fencegate::internal::handler::problem::{ApiError, types::*};
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const MAX_KEY_LENGTH: usize = 255;

@@ -1,7 +1,7 @@
 //! The preferences of PostgREST that the gateway does not obey. A write is rejected only if ignoring one of
 //! them could change its result.
 
-use fencegate::internal::problem::{ApiError, types::HEADER_MALFORMED};
+use fencegate::internal::handler::problem::{ApiError, types::HEADER_MALFORMED};
 use tokio::task::coop;
 
 use crate::{

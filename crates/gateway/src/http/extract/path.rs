@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use axum::{extract::FromRequestParts, http::request::Parts};
 use fencegate::{
     FenceName, RecordKey,
-    internal::problem::{ApiError, types::*},
+    internal::handler::problem::{ApiError, types::*},
 };
 use percent_encoding::percent_decode_str;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, HeaderName};
-use fencegate::internal::problem::ApiError;
+use fencegate::internal::handler::problem::ApiError;
 
 use super::ignored_preferences::{IgnoredPreferences, unsupported};
 use crate::store::Resolution;

@@ -6,7 +6,7 @@ use axum::{
 };
 use fencegate::{
     RecordKey,
-    internal::problem::{ApiError, types::*},
+    internal::handler::problem::{ApiError, types::*},
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use utoipa::IntoParams;

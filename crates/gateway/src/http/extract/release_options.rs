@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use axum::extract::{FromRequest, Request};
-use fencegate::{Outcome, internal::problem::ApiError};
+use fencegate::{Outcome, internal::handler::problem::ApiError};
 use serde::Deserialize;
 
 use super::OptionalJson;

@@ -1,7 +1,7 @@
 //! The headers with which PostgREST's clients choose a format or a schema. They are only checked.
 
 use axum::http::{HeaderMap, header};
-use fencegate::internal::problem::{ApiError, types::*};
+use fencegate::internal::handler::problem::{ApiError, types::*};
 
 use crate::{http::Gateway, store::Served};
 

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use fencegate::internal::problem::ApiError;
+use fencegate::internal::handler::problem::ApiError;
 
 use super::query::{malformed_query, page_limit};
 use crate::{

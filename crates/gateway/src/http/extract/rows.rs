@@ -1,7 +1,7 @@
 //! Bodies of requests for rows and functions.
 
 use axum::http::{HeaderMap, header};
-use fencegate::internal::problem::{ApiError, types::*};
+use fencegate::internal::handler::problem::{ApiError, types::*};
 use serde_json::value::RawValue;
 use tokio::task::coop;
 

@@ -6,13 +6,13 @@ use axum::{
 };
 use fencegate::{
     Token, TokenError,
-    internal::{
+    internal::handler::{
         problem::ApiError,
         token_header::{read_text, required},
     },
 };
 
-pub use fencegate::internal::token_header::FENCING_TOKEN;
+pub use fencegate::internal::handler::token_header::FENCING_TOKEN;
 
 /// The token of a request.
 #[derive(Clone)]

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use fencegate::{FenceName, internal::clock::Moment};
+use fencegate::{FenceName, internal::runtime::clock::Moment};
 use metrics::Histogram;
 use parking_lot::Mutex;
 

@@ -19,7 +19,7 @@ use std::{
 use axum::http::Method;
 use fencegate::{
     RefusalReason,
-    internal::problem::{ProblemType, types::PROBLEM_TYPES},
+    internal::handler::problem::{ProblemType, types::PROBLEM_TYPES},
 };
 use metrics::{Counter, Histogram, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};

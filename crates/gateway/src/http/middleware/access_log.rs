@@ -18,7 +18,7 @@ use axum::{
     extract::{MatchedPath, Request},
     http::{HeaderMap, HeaderName, Method},
 };
-use fencegate::{FenceName, internal::problem::ApiError};
+use fencegate::{FenceName, internal::handler::problem::ApiError};
 use parking_lot::Mutex;
 use uuid::Uuid;
 

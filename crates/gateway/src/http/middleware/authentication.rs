@@ -7,7 +7,7 @@ use axum::{
     http::header,
 };
 use axum_server::tls::TlsInfo;
-use fencegate::internal::problem::ApiError;
+use fencegate::internal::handler::problem::ApiError;
 
 use crate::http::{
     Gateway,

@@ -5,7 +5,7 @@ use axum::{
     response::Response,
 };
 use axum_server::ConnectionShutdown;
-use fencegate::internal::problem::{ProblemType, types::*};
+use fencegate::internal::handler::problem::{ProblemType, types::*};
 
 /// Returns whether another gateway may not have this problem. Behind a balancer of TCP connections, such as
 /// a Kubernetes Service, a retry reaches that gateway only on a new connection.

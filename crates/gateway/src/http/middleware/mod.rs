@@ -19,7 +19,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use fencegate::internal::problem::ApiError;
+use fencegate::internal::handler::problem::ApiError;
 use futures::FutureExt;
 use tracing::Instrument;
 

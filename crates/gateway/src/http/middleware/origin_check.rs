@@ -14,7 +14,7 @@ use axum::{
     extract::Request,
     http::{HeaderValue, header, uri::Authority},
 };
-use fencegate::internal::problem::{ApiError, types::*};
+use fencegate::internal::handler::problem::{ApiError, types::*};
 
 use crate::http::GatewayUrl;
 

@@ -6,8 +6,8 @@
 
 use axum::extract::Request;
 use fencegate::internal::{
-    http_api::SENT_PATH,
-    problem::{ApiError, types::PATH_CHANGED},
+    api::bodies::SENT_PATH,
+    handler::problem::{ApiError, types::PATH_CHANGED},
 };
 use percent_encoding::percent_decode;
 

@@ -4,7 +4,7 @@
 //! they can be exported, and the span of a request is a child of the client's span.
 
 use axum::http::HeaderMap;
-use fencegate::{SPAN_TARGET, internal::problem::ApiError};
+use fencegate::{SPAN_TARGET, internal::handler::problem::ApiError};
 use tracing::{Span, field::Empty};
 
 use super::access_log::AccessLogEntry;

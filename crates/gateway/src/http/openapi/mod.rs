@@ -13,7 +13,7 @@ pub(super) mod responses;
 
 use std::sync::Arc;
 
-use fencegate::internal::http_api::{ProblemDetails, WrittenRow};
+use fencegate::internal::api::bodies::{ProblemDetails, WrittenRow};
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;

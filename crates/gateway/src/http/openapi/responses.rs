@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fencegate::internal::problem::types::*;
+use fencegate::internal::handler::problem::types::*;
 use utoipa::{
     IntoResponses,
     openapi::{

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use fencegate::{
     DatabaseError, FenceName, RecordKey, Refusal, RefusalReason,
-    internal::{database::postgres::column, token::TokenDigest},
+    internal::{database::postgres::column, types::token::TokenDigest},
 };
 use sqlx::{
     Postgres, Row,

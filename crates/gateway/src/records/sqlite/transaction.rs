@@ -6,7 +6,7 @@ use fencegate::{
     DatabaseError, Error, SqliteFile,
     internal::{
         fence::sqlite::{fenced_transaction::enter, schedule},
-        token::TokenDigest,
+        types::token::TokenDigest,
     },
 };
 use sqlx::SqliteConnection;

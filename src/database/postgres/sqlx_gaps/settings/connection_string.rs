@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use crate::{
+use crate::net::{
     server_url::{decode, split_login},
     url_scheme,
 };
