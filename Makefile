@@ -26,7 +26,7 @@ example-two-services: ## Watch a token travel from a Python worker to a Node.js 
 
 dist: ## Build packages for this kind of machine: .deb, Python wheel, npm
 	@tools/install-dependencies dist
-	cargo build --profile dist --locked --features otel,zookeeper-tls
+	cargo build --profile dist --locked --package fencegate-cli --features otel,zookeeper-tls
 	@tools/dist target/dist/fencegate
 
 # Tests

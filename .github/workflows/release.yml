@@ -15,7 +15,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: tools/check-release "$GITHUB_REF_NAME"
       - run: rustup toolchain install stable --profile minimal
-      - run: cargo package --locked --all-features
+      - run: cargo package --package fencegate --package fencegate-gateway --package fencegate-cli --locked --all-features
 
   long:
     needs: check
@@ -61,7 +61,7 @@ jobs:
       - run: rustup toolchain install stable --profile minimal
       - env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
-        run: cargo publish --locked --no-verify
+        run: cargo publish --workspace --locked --no-verify
 
   pypi:
     needs: packages

@@ -92,8 +92,7 @@ fn modules_import_downwards_only() {
             .unwrap()
             .trim_end_matches(".rs")
             .to_owned();
-        // The program is a crate of its own, which the library cannot import.
-        if ["lib", "bin"].contains(&module.as_str()) {
+        if ["lib", "internal"].contains(&module.as_str()) {
             continue;
         }
         let Some(from) = place(&module) else {

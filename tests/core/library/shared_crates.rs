@@ -89,7 +89,7 @@ fn features(dependencies: &str) -> BTreeSet<(String, String)> {
 
 /// Returns what fencegate adds with these features, as `crate/feature`, except for what is allowed.
 fn choices(fencegate: &str) -> Vec<String> {
-    let with = format!("fencegate = {{ path = {ROOT:?}, default-features = false, features = {fencegate} }}");
+    let with = format!("fencegate = {{ path = {ROOT:?}, features = {fencegate} }}");
     let is_choice = |(name, feature): &&(String, String)| {
         let allowed = ALLOWED.iter().find(|(shared, _)| shared == name);
         allowed.is_some_and(|(_, allowed)| !allowed.split_whitespace().any(|allowed| allowed == feature))
@@ -102,6 +102,26 @@ fn choices(fencegate: &str) -> Vec<String> {
 #[test]
 fn recommended_features_choose_nothing_for_the_program() {
     assert_eq!(choices(RECOMMENDED), [""; 0]);
+}
+
+#[test]
+fn default_features_are_postgres_without_the_programs_crates() {
+    let features = features(&format!("fencegate = {{ path = {ROOT:?} }}"));
+    assert!(features.contains(&("fencegate".into(), "postgres-base".into())));
+    let unwanted = [
+        "aws-lc-rs",
+        "axum",
+        "clap",
+        "etcd-client",
+        "libsqlite3-sys",
+        "mimalloc",
+        "ring",
+    ];
+    let found: Vec<_> = features
+        .iter()
+        .filter(|(name, _)| unwanted.contains(&name.as_str()))
+        .collect();
+    assert!(found.is_empty(), "{found:?}");
 }
 
 #[test]
