@@ -6,11 +6,13 @@ use futures::{FutureExt, TryFutureExt};
 use reqwest::redirect::Policy;
 
 use super::{
-    Client, ClientError, bearer_token::BearerToken, error::describe, gateways::Gateways,
+    Client, ClientError,
+    bearer_token::BearerToken,
+    error::describe,
+    gateways::{CONNECT_TIMEOUT, Gateways},
     renewal_pools::RenewalPools,
 };
 
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A builder for a [`Client`] with credentials, certificates or another retry timeout. You get one from
@@ -114,9 +116,11 @@ impl ClientBuilder {
         if let Some(token) = &self.bearer_token {
             token.check()?;
         }
+        let builder = self.clone();
+        let settings = Box::new(move |gateways: &Gateways| builder.http_builder(gateways).ok());
         Ok(Client {
             http: http.build().map_err(|error| credentials(&describe(&error)))?,
-            renewal_pools: Arc::new(RenewalPools::new(self.clone(), &gateways)),
+            renewal_pools: Arc::new(RenewalPools::new(settings, &gateways)),
             gateways: Arc::new(gateways),
             retry_timeout: self.retry_timeout,
             bearer_token: self.bearer_token,
@@ -124,7 +128,7 @@ impl ClientBuilder {
     }
 
     /// Returns the settings that all of the client's connections have.
-    pub(super) fn http_builder(&self, gateways: &Gateways) -> Result<reqwest::ClientBuilder, ClientError> {
+    fn http_builder(&self, gateways: &Gateways) -> Result<reqwest::ClientBuilder, ClientError> {
         // Follow no redirect, because the token would go along.
         let mut http = reqwest::Client::builder()
             .redirect(Policy::none())

@@ -1,12 +1,17 @@
 //! The gateways of a client. It uses one of them until that fails, and then the next one.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use url::Url;
 
 use super::ClientError;
 use crate::net::server_url::split_login;
+
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Gateways {
     /// The URLs, without trailing slashes. There is at least one.

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tower::{BoxError, util::MapFutureLayer};
 
-use super::{ClientBuilder, builder::CONNECT_TIMEOUT, gateways::Gateways};
+use super::gateways::{CONNECT_TIMEOUT, Gateways};
 
 /// After this time, the next handshake begins anyway. A load balancer may lead it to a gateway that responds.
 const MAX_TURN: Duration = Duration::from_secs(1);
@@ -33,9 +33,12 @@ const MAX_TURN: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+/// Returns the settings that all of a client's connections have.
+type Settings = Box<dyn Fn(&Gateways) -> Option<reqwest::ClientBuilder> + Send + Sync>;
+
 /// A pool for each of a client's gateways.
 pub(super) struct RenewalPools {
-    settings: ClientBuilder,
+    settings: Settings,
     pools: Vec<RenewalPool>,
 }
 
@@ -62,7 +65,7 @@ pub(super) struct Renewal<'a> {
 }
 
 impl RenewalPools {
-    pub(super) fn new(settings: ClientBuilder, gateways: &Gateways) -> Self {
+    pub(super) fn new(settings: Settings, gateways: &Gateways) -> Self {
         let with_tls = gateways.urls().iter().filter(|url| url.starts_with("https:"));
         let pools = with_tls.map(|url| RenewalPool {
             url: url.clone(),
@@ -86,7 +89,7 @@ impl RenewalPools {
         let http = pool.http.get_or_init(|| {
             let turns = pool.turns.clone();
             let layer = MapFutureLayer::new(move |connect| connect_in_turn(turns.clone(), connect));
-            let builder = self.settings.http_builder(gateways).ok()?;
+            let builder = (self.settings)(gateways)?;
             builder.connector_layer(layer).build().ok()
         });
         let http = http.as_ref();

@@ -61,6 +61,11 @@ impl Failure {
 }
 
 impl ExitStatus {
+    /// Returns whether the same request may succeed later.
+    pub fn is_temporary(self) -> bool {
+        matches!(self, Self::Unavailable | Self::OutcomeUnknown)
+    }
+
     /// Returns the exit status of an error.
     pub fn of(error: &anyhow::Error) -> Self {
         error.chain().find_map(Self::of_cause).unwrap_or(Self::Failed)

@@ -27,6 +27,7 @@ mod protection;
 mod prove;
 mod run;
 mod runtime;
+mod schema;
 mod service_log;
 mod settings;
 mod small_limit;

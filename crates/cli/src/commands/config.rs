@@ -3,8 +3,7 @@
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
 
-use super::serve::ServeCommand;
-use crate::{
+use crate::{args::ServeArgs, 
     args::values::{HIDDEN_SUFFIX, may_have_password},
     output::{OutputArgs, print_line},
     settings::{EffectiveSetting, Settings},

@@ -5,14 +5,14 @@ use std::{ops::RangeInclusive, time::Duration};
 use anyhow::Context;
 use clap::Args;
 use fencegate::internal::database::{
-    postgres::{self, PoolSize, PrimaryPool, begin_without_standby_check},
+    postgres::{self, PoolSize},
     schema,
 };
 use fencegate_gateway::store::Store;
 
 use crate::{
     args::{StoreArgs, values},
-    output::print_line,
+    output::{note, print_line}, schema::{outdated_protections, setup_warnings},
 };
 
 const MAX_PAUSE_RANGE: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3600);
@@ -68,28 +68,11 @@ impl MigrateCommand {
     }
 }
 
-/// Returns the tables that have the triggers of an earlier version, each with its owner.
-pub async fn outdated_protections(pool: &PrimaryPool) -> anyhow::Result<Vec<(String, String)>> {
-    let query = sqlx::query_as(
-        "select format('%s.%I', c.relnamespace::regnamespace, c.relname), c.relowner::regrole::text
-           from fencegate.outdated_protections() o join pg_class c on c.oid = o.relation order by 1",
-    );
-    Ok(query
-        .fetch_all(&mut *begin_without_standby_check(pool).await?)
-        .await?)
-}
-
 /// Prints what an administrator or a table's owner still has to do after the migration.
 async fn note_remaining_steps(url: &str) -> anyhow::Result<()> {
-    use crate::output::note;
-
     let pool = postgres::connect(url, &PoolSize::default())?;
     pool.find_primary().await;
-    let warnings = sqlx::query_scalar("select fencegate.setup_warnings()");
-    let warnings: Vec<String> = warnings
-        .fetch_all(&mut *begin_without_standby_check(&pool).await?)
-        .await?;
-    for warning in warnings {
+    for warning in setup_warnings(&pool).await? {
         note(&warning);
     }
     for (table, owner) in outdated_protections(&pool).await? {

@@ -4,17 +4,19 @@ mod check;
 mod completions;
 mod config;
 mod demo;
+mod doctor;
 mod history;
 mod key;
 mod lease;
 mod man;
-pub mod migrate;
-pub mod protect;
+mod migrate;
+mod protect;
+mod prove;
 mod read;
 mod rejections;
 mod reopen;
 mod run;
-pub mod serve;
+mod serve;
 mod status;
 mod uninstall;
 mod write;
@@ -23,7 +25,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::{demo::WriterTask, doctor, logging, prove, settings::Settings};
+use crate::{args::ServeArgs, demo::WriterTask, logging, settings::Settings};
 
 #[derive(Subcommand)]
 pub enum Verb {
@@ -59,7 +61,7 @@ pub enum Verb {
     /// Check that the servers are reachable and safely configured
     Doctor(doctor::DoctorCommand),
     /// Run the gateway, which lets only a lock's holder write your rows over HTTP
-    Serve(Box<serve::ServeCommand>),
+    Serve(Box<ServeArgs>),
     /// Print or check the settings of the gateway
     #[command(subcommand)]
     Config(config::ConfigVerb),
@@ -105,7 +107,7 @@ impl Verb {
             Self::Unprotect(verb) => verb.run().await?,
             Self::Migrate(verb) => verb.run().await?,
             Self::Uninstall(verb) => verb.run().await?,
-            Self::Serve(verb) => verb.run().await?,
+            Self::Serve(args) => serve::run(*args).await?,
             Self::Config(verb) => verb.run(settings).await?,
             Self::Key(verb) => verb.run()?,
             Self::DemoWriter => WriterTask::receive()?.run().await?,

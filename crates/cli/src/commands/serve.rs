@@ -1,30 +1,14 @@
 //! `fencegate serve`.
 
-use std::{collections::HashSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use anyhow::Context;
-use clap::Args;
-use fencegate::{DatabaseError, FenceName, internal::connect};
-use fencegate_gateway::{
-    http::{self as gateway, Config},
-    store::{
-        FenceSetting, FindingEffect, Function, ServedFinding, SessionSettings, Store, StoreError, Table,
-    },
-};
+use fencegate::DatabaseError;
+use fencegate_gateway::{http::{self as gateway, Config}, store::{FindingEffect, ServedFinding, Store, StoreError}};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::{
-    net::{TcpListener, TcpSocket},
-    signal::unix::{SignalKind, signal},
-    time::Instant,
-};
+use tokio::{net::TcpListener, signal::unix::{SignalKind, signal}, time::Instant};
 
-use crate::{
-    args::{
-        AuthenticationArgs, LimitArgs, ServerArgs, unread_database_hint,
-        values::{format_number, in_range, number},
-    },
-    output::write_stdout,
-};
+use crate::{args::{ServeArgs, unread_settings_hint}, output::write_stdout};
 
 /// The maximum number of connections that wait to be accepted. The default of 128 is too low when all clients
 /// reconnect after a restart: the system drops the excess, and those clients retry only a second later.
@@ -37,171 +21,28 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const PORT_TIMEOUT: Duration = Duration::from_secs(1);
 const PORT_PAUSE: Duration = Duration::from_millis(50);
 
-#[derive(Args)]
-pub struct ServeCommand {
-    /// Address to listen on; port 0 chooses a free one
-    #[arg(long, value_name = "ADDRESS", env, default_value = "127.0.0.1:7411",
-          value_parser = address)]
-    pub listen: SocketAddr,
-    #[arg(long, value_name = "URL", env, hide_short_help = true, help = Config::help("advertise"))]
-    advertise: Option<String>,
-    /// Create or upgrade fencegate's schema before starting
-    #[arg(long, env)]
-    pub migrate: bool,
-    /// Export the time of this job's last success as a metric; repeat it for more jobs
-    #[arg(long, value_name = "FENCE,...", env, value_delimiter = ',')]
-    monitor_job: Vec<FenceName>,
-    /// Serve the rows of this table in Postgres; repeat it for more tables
-    ///
-    /// A protected table needs only its name, except in optional mode. For another one, add the fence that
-    /// guards it, or the column that names the fence of each row: invoice:fence=billing,
-    /// account:fence-column=ledger. A view is served for reading, and needs its key:
-    /// unpaid:key=id:fence=billing. If the column has 7 for the fence tenant:7, add the prefix:
-    /// invoice:fence-column=tenant_id:fence-prefix=tenant:
-    #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
-    table: Vec<Table>,
-    /// Let the holder of a fence call this function in Postgres: pay_invoice:fence=billing, or with a fence
-    /// for each tenant, claim:fence-argument=tenant
-    ///
-    /// If the argument is 7 for the fence tenant:7, add the prefix:
-    /// claim:fence-argument=tenant_id:fence-prefix=tenant:
-    #[arg(long, value_name = "FUNCTION,...", env, value_delimiter = ',')]
-    function: Vec<Function>,
-    /// Setting of Postgres that tells your policies the tenant of each request, such as app.tenant_id
-    ///
-    /// Its value is the request's fence without its prefix. It applies to tables with a fence column, and to
-    /// functions with a fence argument, which must all have the same prefix.
-    #[arg(long, value_name = "NAME", env)]
-    fence_setting: Option<String>,
-    /// Time zone of defaults, triggers and functions, such as Europe/Berlin
-    ///
-    /// The default is the zone that psql would have with the gateway's login.
-    #[arg(long, value_name = "ZONE", env, hide_short_help = true)]
-    time_zone: Option<String>,
-    /// DateStyle of Postgres for rows and functions, such as "ISO, DMY"
-    ///
-    /// The default is the style that psql would have with the gateway's login.
-    #[arg(long, value_name = "STYLE", env, hide_short_help = true)]
-    date_style: Option<String>,
-    #[command(flatten)]
-    pub servers: ServerArgs,
-    /// Size of the pool of connections to Postgres, from 2 to 1000
-    ///
-    /// With more connections, more requests for rows run at the same time.
-    #[arg(long, value_name = "NUMBER", env, hide_short_help = true, default_value_t = connect::MAX_CONNECTIONS,
-          value_parser = in_range(connect::POOL_SIZES, number, format_number))]
-    pub store_connections: u32,
-    #[command(flatten)]
-    pub authentication: AuthenticationArgs,
-    #[command(flatten)]
-    limits: LimitArgs,
-}
-
-fn address(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| {
-        "the address must be an IP address and a port, such as 127.0.0.1:7411 or [::1]:7411".into()
-    })
-}
-
-impl ServeCommand {
-    /// Returns the gateway's configuration, and loads the files that it names.
-    pub fn config(&self) -> anyhow::Result<Config> {
-        let mut config = Config::default();
-        self.authentication.apply(&mut config)?;
-        self.limits.apply(&mut config);
-        self.check_served_names()?;
-        self.fence_setting()?;
-        config.monitored_jobs.clone_from(&self.monitor_job);
-        config.tables = shared(&self.table);
-        config.functions = shared(&self.function);
-        // An empty variable counts as unset. Parsed here, since clap's error would show the value, which may
-        // contain a password.
-        let url = self.advertise.as_deref().filter(|url| !url.is_empty());
-        config.advertise = url
-            .map(str::parse)
-            .transpose()
-            .map_err(|error| anyhow::anyhow!("--advertise: {error}"))?;
-        config.may_advertise()?;
-        config.may_listen(self.listen)?;
-        Ok(config)
-    }
-
-    fn fence_setting(&self) -> anyhow::Result<Option<FenceSetting>> {
-        // An empty variable counts as unset.
-        let name = self.fence_setting.as_deref().filter(|name| !name.is_empty());
-        name.map(str::parse)
-            .transpose()
-            .map_err(|error| anyhow::anyhow!("--fence-setting: {error}"))
-    }
-
-    fn check_served_names(&self) -> anyhow::Result<()> {
-        let tables = self.table.iter().map(|table| ("--table", &table.name));
-        let functions = self
-            .function
-            .iter()
-            .map(|function| ("--function", &function.name));
-        let mut names = HashSet::new();
-        for (flag, name) in tables.chain(functions) {
-            anyhow::ensure!(
-                names.insert((flag, name)),
-                "{flag} names {name} twice: name it once"
-            );
-            anyhow::ensure!(
-                connect::sqlite_file(&self.servers.urls()?.0).is_none(),
-                "{flag} needs Postgres, and the store is SQLite: give --store postgres://user@host/database{}",
-                unread_settings_hint()
-            );
-        }
-        Ok(())
-    }
-
-    /// Checks the settings without connecting to servers.
-    pub async fn check(&self) -> anyhow::Result<()> {
-        self.config()?;
-        let (store, locks) = self.servers.urls()?;
-        Ok(connect::check(&store, locks.as_deref()).await?)
-    }
-
-    pub fn has_tables_or_functions(&self) -> bool {
-        !self.table.is_empty() || !self.function.is_empty()
-    }
-
-    /// Gives the store the settings of its sessions, and checks the tables and functions with them.
-    pub async fn prepare_store(&self, store: &dyn Store) -> Result<Vec<ServedFinding>, StoreError> {
-        // An empty variable counts as unset.
-        store.set_session_settings(SessionSettings {
-            time_zone: self.time_zone.clone().filter(|zone| !zone.is_empty()),
-            date_style: self.date_style.clone().filter(|style| !style.is_empty()),
-            // `config` reports an invalid name.
-            fence_setting: self.fence_setting().ok().flatten(),
-        });
-        store
-            .check_served(&shared(&self.table), &shared(&self.function))
-            .await
-    }
-
-    pub async fn run(self) -> anyhow::Result<()> {
-        let config = self.config()?;
+    pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
+        let config = args.config()?;
         reload_on_sighup(&config)?;
         raise_file_limit();
         // Install the signal handlers before connecting, so that no signal terminates the process halfway.
         let shutdown = shutdown_signal()?;
-        let (locks, store) = self.servers.open(self.store_connections).await?;
-        if !self.servers.are_given() {
+        let (locks, store) = args.servers.open(args.store_connections).await?;
+        if !args.servers.are_given() {
             warn_of_default_store(&*store);
         }
-        if self.migrate {
+        if args.migrate {
             let migrated = store.migrate().await;
             migrated.with_context(|| format!("migrating {}", store.describe()))?;
         }
         if check_store(&*store).await? {
-            warn_of_small_limit(&locks, self.store_connections).await;
+            warn_of_small_limit(&locks, args.store_connections).await;
         }
-        check_served(self.prepare_store(&*store).await)?;
-        let listener = listen(self.listen).await.with_context(|| {
+        check_served(args.prepare_store(&*store).await)?;
+        let listener = listen(&args).await.with_context(|| {
             format!(
                 "cannot listen on {} (--listen chooses another address)",
-                self.listen
+                args.listen
             )
         })?;
         let (address, scheme) = (
@@ -215,11 +56,6 @@ impl ServeCommand {
         tracing::info!("stopped");
         Ok(())
     }
-}
-
-fn shared<T: Clone>(items: &[T]) -> Vec<Arc<T>> {
-    items.iter().cloned().map(Arc::new).collect()
-}
 
 fn warn_of_default_store(store: &dyn Store) {
     tracing::warn!(
@@ -230,39 +66,19 @@ fn warn_of_default_store(store: &dyn Store) {
     );
 }
 
-/// Returns a hint if the database's URL may be in a variable or a file that fencegate does not read.
-fn unread_settings_hint() -> String {
-    let file = if Path::new(".env").is_file() {
-        ". fencegate does not read the file .env: export its variables first"
-    } else {
-        ""
-    };
-    format!("{}{file}", unread_database_hint())
-}
-
 /// Listens on the address, and retries while the port is in use. A gateway that is stopping can refuse
 /// connections for half a second before its port is free, and a restart script then assumes that it has
 /// exited.
-async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+async fn listen(args: &ServeArgs) -> io::Result<TcpListener> {
     let give_up = Instant::now() + PORT_TIMEOUT;
     loop {
-        match bind(address).and_then(|socket| socket.listen(LISTEN_BACKLOG)) {
+        match args.bind().and_then(|socket| socket.listen(LISTEN_BACKLOG)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < give_up => {
                 tokio::time::sleep(PORT_PAUSE).await;
             }
             listener => return listener,
         }
     }
-}
-
-pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
 }
 
 /// Allows as many open files as the system permits: the usual limit of 1024 is for programs that use

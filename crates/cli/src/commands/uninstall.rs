@@ -3,13 +3,8 @@
 use anyhow::bail;
 use clap::Args;
 use fencegate::internal::{connect, database::postgres};
-use sqlx::{AssertSqlSafe, Row};
 
-use super::protect::explain;
-use crate::{args::StoreArgs, output::print_line};
-
-const IS_OWNER_QUERY: &str =
-    "select pg_has_role(nspowner, 'usage') from pg_namespace where nspname = 'fencegate'";
+use crate::{args::StoreArgs, output::print_line, schema};
 
 #[derive(Args)]
 #[command(
@@ -38,26 +33,10 @@ impl UninstallCommand {
             );
         }
         let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
-        let schemas = postgres::rows(&pool, || sqlx::query(IS_OWNER_QUERY)).await?;
-        let Some(schema) = schemas.first() else {
-            return print_line("there is no fencegate in this database");
-        };
-        let is_owner: bool = schema.try_get(0)?;
-        if !is_owner {
-            bail!(
-                "this role may not remove fencegate: connect as a superuser, or as the owner of the schema \
-                 fencegate and of the protected tables"
-            );
-        }
-        let mut connection = postgres::acquire(&pool.for_current_schema()).await?;
-        // Call the procedure without a prepared statement. Poolers keep those only within a transaction, and
-        // the procedure cannot run in one, because it commits.
-        let call = format!(
-            "call fencegate.uninstall({}, {})",
-            self.delete_records, self.force
-        );
-        let call = sqlx::raw_sql(AssertSqlSafe(call));
-        call.execute(&mut *connection).await.map_err(explain)?;
-        print_line("fencegate is removed from this database, and no table is protected any more")
+        print_line(if schema::uninstall(pool, self.delete_records, self.force).await? {
+            "fencegate is removed from this database, and no table is protected any more"
+        } else {
+            "there is no fencegate in this database"
+        })
     }
 }

@@ -26,7 +26,7 @@ use super::{
     unreadable_files,
 };
 use crate::{
-    commands::{migrate::outdated_protections, serve::ServeCommand},
+    args::ServeArgs, schema::outdated_protections,
     error_messages::{describe, hidden_view_advice},
     exit_status::database_error,
 };

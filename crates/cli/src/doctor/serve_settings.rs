@@ -10,7 +10,7 @@ use super::{
     unreadable_files,
 };
 use crate::{
-    commands::serve::{ServeCommand, bind},
+    args::ServeArgs,
     error_messages::describe,
 };
 
@@ -29,7 +29,7 @@ pub fn check(report: &mut Report, serve: &mut ServeCommand) {
         );
     }
     let address = serve.listen;
-    match bind(address) {
+    match serve.bind() {
         Ok(_) => {}
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
             report

@@ -9,9 +9,9 @@ use fencegate::internal::database::postgres::{self, PrimaryPool};
 use serde::Serialize;
 use sqlx::{PgConnection, Row, postgres::PgRow, postgres::types::Oid};
 
-use super::exemptions;
+use super::{connection::explain, exemptions};
 use crate::{
-    commands::protect::{SharedArgs, explain},
+    args::ProtectionArgs,
     output::{abbreviate, note},
     protection::{self, TableOutcome},
 };

@@ -4,7 +4,7 @@
 use fencegate::internal::database::postgres::SQL_NAME_PATTERN;
 use sqlx::{FromRow, PgConnection, postgres::types::Oid};
 
-use crate::commands::protect::explain;
+use super::connection::explain;
 
 /// Returns the schema and the name that `$1` stands for, with `$2` as the default schema. It is first read as
 /// in SQL, and otherwise literally. If there is no such table, it returns both spellings.

@@ -1,8 +1,10 @@
 //! What `protect` and `run` share when they change the protection of tables.
 
 pub mod all_tables;
+pub mod connection;
 pub mod exemptions;
 pub mod removal;
+pub mod tables;
 
 use std::time::Duration;
 

@@ -8,7 +8,8 @@ use fencegate::internal::database::{
 };
 use sqlx::{PgConnection, Postgres, Transaction, postgres::types::Oid};
 
-use crate::commands::protect::{SharedArgs, explain};
+use super::connection::explain;
+use crate::args::ProtectionArgs;
 
 /// Begins with `transaction`, and commits. `name` is for messages.
 pub async fn unprotect(

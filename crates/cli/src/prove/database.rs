@@ -23,7 +23,7 @@ use super::{
     committed_row::{CommittedRow, RowSource},
     statement::WriteStatement,
 };
-use crate::commands::protect::find_table;
+use crate::protection::tables::find_table;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

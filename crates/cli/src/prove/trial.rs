@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use tokio::{process::Command, time::sleep};
 
 use super::{
-    ProveCommand,
+    Proof,
     committed_row::CommittedRow,
     database::{Blocker, Commits, POLL_INTERVAL, StoppedSession, StoppedWrite, TestDatabase, WaitingWrite},
     late_writes::find_lost_update,
@@ -153,7 +153,7 @@ impl Trial {
     }
 }
 
-impl ProveCommand {
+impl Proof {
     /// Runs two copies of the command. Returns `None` if the first copy exits, or runs out of time, before
     /// it gets to a write that has had no trial yet.
     pub async fn run_trial(

@@ -6,13 +6,13 @@
 //! holds the same lock there, that lock keeps copies apart. The new copy then replaces the first one.
 
 use super::{
-    ProveCommand,
+    Proof,
     database::TestDatabase,
     trial::{StoppedCopy, Trial},
 };
 use crate::output::note;
 
-impl ProveCommand {
+impl Proof {
     /// Disconnects the first copy. Returns a new one, if it gets to the same write with the same lock.
     pub async fn hand_over_lock(
         &self,

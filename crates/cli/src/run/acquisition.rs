@@ -191,7 +191,7 @@ impl RunAcquisition<'_> {
         loop {
             let sent = Instant::now();
             let error = match request().await {
-                Err(error) if is_temporary(&error) => error,
+                Err(error) if ExitStatus::of(&error).is_temporary() => error,
                 answer => return answer,
             };
             if self.waits_for_holder() && sent.elapsed() > MAX_SILENCE_OF_A_REQUEST {
@@ -290,11 +290,6 @@ impl RunAcquisition<'_> {
             };
         }
     }
-}
-
-/// Returns whether the same request may succeed later.
-pub fn is_temporary(error: &anyhow::Error) -> bool {
-    [ExitStatus::Unavailable, ExitStatus::OutcomeUnknown].contains(&ExitStatus::of(error))
 }
 
 /// Returns whether the database is up, but reports a conflict, such as an open transaction of the last

@@ -8,7 +8,6 @@ use fencegate::FenceName;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::acquisition::is_temporary;
 use crate::{backend::Backend, exit_status::ExitStatus, output::note};
 
 /// The pause before each look at the fence. In the first one, the run joins the queue.
@@ -30,7 +29,8 @@ pub async fn preempt(
         while timeout(PAUSE, has_ended.cancelled()).await.is_err() {
             if let Err(error) = release_other_lease(backend, fence, label, reason, has_ended).await {
                 // The acquisition reports an outage. A lost lease means that the fence has a new holder.
-                let may_pass = is_temporary(&error) || ExitStatus::of(&error) == ExitStatus::LeaseLost;
+                let may_pass =
+                    ExitStatus::of(&error).is_temporary() || ExitStatus::of(&error) == ExitStatus::LeaseLost;
                 if !may_pass && !has_ended.is_cancelled() {
                     return Err(error);
                 }
