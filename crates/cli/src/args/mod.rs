@@ -14,7 +14,7 @@ mod written_time;
 pub use backend::BackendArgs;
 pub use gateway_client::GatewayArgs;
 pub use protection::ProtectionArgs;
-pub use serve::{ServeArgs, unread_settings_hint};
+pub use serve::{ServeArgs, bind, unread_settings_hint};
 pub use servers::{ServerArgs, StoreArgs, unread_database_hint};
 pub use token::{NO_TOKEN, TokenArgs};
 pub use written_time::WrittenTime;

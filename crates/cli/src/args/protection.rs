@@ -8,7 +8,7 @@ use super::{servers::StoreArgs, values};
 use crate::output::OutputArgs;
 
 #[derive(Args)]
-pub struct SharedArgs {
+pub struct ProtectionArgs {
     /// How long to wait for transactions that use the table or its partitions. Other writers wait meanwhile,
     /// too
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
@@ -18,4 +18,3 @@ pub struct SharedArgs {
     #[command(flatten)]
     pub store: StoreArgs,
 }
-

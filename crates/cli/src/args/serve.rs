@@ -4,13 +4,21 @@ use std::{collections::HashSet, io, net::SocketAddr, path::Path, sync::Arc};
 
 use clap::Args;
 use fencegate::{FenceName, internal::connect};
-use fencegate_gateway::{http::Config, store::{FenceSetting, Function, ServedFinding, SessionSettings, Store, StoreError, Table}};
+use fencegate_gateway::{
+    http::Config,
+    store::{FenceSetting, Function, ServedFinding, SessionSettings, Store, StoreError, Table},
+};
 use tokio::net::TcpSocket;
 
-use super::{authentication::AuthenticationArgs, limits::LimitArgs, servers::{ServerArgs, unread_database_hint}, values::{format_number, in_range, number}};
+use super::{
+    authentication::AuthenticationArgs,
+    limits::LimitArgs,
+    servers::{ServerArgs, unread_database_hint},
+    values::{format_number, in_range, number},
+};
 
 #[derive(Args)]
-pub struct ServeCommand {
+pub struct ServeArgs {
     /// Address to listen on; port 0 chooses a free one
     #[arg(long, value_name = "ADDRESS", env, default_value = "127.0.0.1:7411",
           value_parser = address)]
@@ -75,7 +83,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-impl ServeCommand {
+impl ServeArgs {
     /// Returns the gateway's configuration, and loads the files that it names.
     pub fn config(&self) -> anyhow::Result<Config> {
         let mut config = Config::default();
@@ -134,17 +142,6 @@ impl ServeCommand {
         Ok(connect::check(&store, locks.as_deref()).await?)
     }
 
-    /// Binds a socket to `--listen`.
-pub fn bind(&self) -> io::Result<TcpSocket> {
-    let socket = match self.listen {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.set_reuseaddr(true)?;
-    socket.bind(self.listen)?;
-    Ok(socket)
-}
-
     pub fn has_tables_or_functions(&self) -> bool {
         !self.table.is_empty() || !self.function.is_empty()
     }
@@ -162,7 +159,6 @@ pub fn bind(&self) -> io::Result<TcpSocket> {
             .check_served(&shared(&self.table), &shared(&self.function))
             .await
     }
-
 }
 
 fn shared<T: Clone>(items: &[T]) -> Vec<Arc<T>> {
@@ -179,3 +175,13 @@ pub fn unread_settings_hint() -> String {
     format!("{}{file}", unread_database_hint())
 }
 
+/// Binds a socket to the address of `--listen`.
+pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}

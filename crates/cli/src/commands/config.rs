@@ -3,7 +3,8 @@
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
 
-use crate::{args::ServeArgs, 
+use crate::{
+    args::ServeArgs,
     args::values::{HIDDEN_SUFFIX, may_have_password},
     output::{OutputArgs, print_line},
     settings::{EffectiveSetting, Settings},
@@ -16,10 +17,10 @@ pub enum ConfigVerb {
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
-        serve: Box<ServeCommand>,
+        serve: Box<ServeArgs>,
     },
     /// Check that `serve` can start with its settings, without connecting to servers
-    Check(Box<ServeCommand>),
+    Check(Box<ServeArgs>),
 }
 
 impl ConfigVerb {

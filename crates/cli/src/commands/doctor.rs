@@ -4,7 +4,12 @@ use std::process::ExitCode;
 
 use clap::{Arg, Args, Command};
 
-use crate::{args::{GatewayArgs, ServeArgs}, doctor::{self, Severity}, exit_status::ExitStatus, output::OutputArgs};
+use crate::{
+    args::{GatewayArgs, ServeArgs},
+    doctor::{self, Severity},
+    exit_status::ExitStatus,
+    output::OutputArgs,
+};
 
 #[derive(Args)]
 #[command(
@@ -17,14 +22,14 @@ pub struct DoctorCommand {
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
-    serve: Box<ServeCommand>,
+    serve: Box<ServeArgs>,
     #[command(flatten)]
     gateway: GatewayArgs,
 }
 
 /// Leaves most flags of `serve` to its own help, and accepts a URL whose file cannot be read.
 fn adapt_flags() -> impl Fn(Arg) -> Arg {
-    let serve = ServeCommand::augment_args(Command::new("serve"));
+    let serve = ServeArgs::augment_args(Command::new("serve"));
     move |arg| match arg.get_id().as_str() {
         "config" => arg,
         "store" | "locks" => arg.value_parser(doctor::parse_url),
@@ -50,5 +55,4 @@ impl DoctorCommand {
             Severity::Unsafe => ExitStatus::Unsafe.into(),
         })
     }
-
 }

@@ -12,7 +12,8 @@ use fencegate_gateway::store::Store;
 
 use crate::{
     args::{StoreArgs, values},
-    output::{note, print_line}, schema::{outdated_protections, setup_warnings},
+    output::{note, print_line},
+    schema::{outdated_protections, setup_warnings},
 };
 
 const MAX_PAUSE_RANGE: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3600);

@@ -5,7 +5,15 @@ use clap::{Args, ValueEnum};
 use fencegate::{FenceName, internal::database::postgres};
 use serde_json::json;
 
-use crate::{args::ProtectionArgs, output::note, protection::{all_tables, exemptions, removal, tables::{self, Protection}}, usage_error};
+use crate::{
+    args::ProtectionArgs,
+    output::note,
+    protection::{
+        all_tables, exemptions, removal,
+        tables::{self, Protection},
+    },
+    usage_error,
+};
 
 const ALL_OPERATIONS: &str = "insert,update,delete";
 
@@ -72,7 +80,7 @@ pub struct ProtectCommand {
     #[arg(value_name = "TABLE", required_unless_present = "all_tables")]
     table: Option<String>,
     #[command(flatten)]
-    shared: SharedArgs,
+    shared: ProtectionArgs,
 }
 
 #[derive(Args)]
@@ -81,7 +89,7 @@ pub struct UnprotectCommand {
     #[arg(value_name = "TABLE")]
     table: String,
     #[command(flatten)]
-    shared: SharedArgs,
+    shared: ProtectionArgs,
 }
 
 impl ProtectCommand {
@@ -109,7 +117,13 @@ impl ProtectCommand {
         };
         let column = self.fence_column.as_ref().map(unquote);
         let prefix = self.fence_prefix.as_deref().unwrap_or_default();
-        let protection = Protection { fence, column: column.as_deref(), mode, operations: &self.operations, prefix };
+        let protection = Protection {
+            fence,
+            column: column.as_deref(),
+            mode,
+            operations: &self.operations,
+            prefix,
+        };
         let pool = self.shared.connect()?;
         let transaction = self.shared.begin(&pool).await?;
         let table = self.table.as_deref().context("no table")?;
@@ -197,4 +211,3 @@ impl UnprotectCommand {
             })
     }
 }
-

@@ -4,7 +4,12 @@ use std::{ffi::OsString, os::unix::process::ExitStatusExt, process::ExitCode, ti
 
 use clap::Args;
 
-use crate::{args::{StoreArgs, values}, output::{OutputArgs, note}, process::signals::{exit_code, signals}, prove::{Invocation, Proof, ProofReport, TestDatabase}};
+use crate::{
+    args::{StoreArgs, values},
+    output::{OutputArgs, note},
+    process::signals::{exit_code, signals},
+    prove::{Invocation, Proof, ProofReport, TestDatabase},
+};
 
 const DEFAULT_PAUSE: &str = "75s";
 
@@ -56,7 +61,14 @@ impl ProveCommand {
             "the command runs several times in {}, and may lose data there: never use a production database",
             database.address
         ));
-        let proof = Proof { command: self.command.clone(), tables: self.tables.clone(), check: self.check.clone(), pause: self.pause, limit: self.limit };
+        let proof = Proof {
+            command: self.command.clone(),
+            url,
+            tables: self.tables.clone(),
+            check: self.check.clone(),
+            pause: self.pause,
+            limit: self.limit,
+        };
         let mut trials = Vec::new();
         let tested = tokio::select! {
             tested = proof.test(&mut database, &mut trials) => Ok(tested),
@@ -100,5 +112,4 @@ impl ProveCommand {
             command: command.collect(),
         }
     }
-
 }

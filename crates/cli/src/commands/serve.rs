@@ -1,14 +1,24 @@
 //! `fencegate serve`.
 
-use std::{io, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use anyhow::Context;
 use fencegate::DatabaseError;
-use fencegate_gateway::{http::{self as gateway, Config}, store::{FindingEffect, ServedFinding, Store, StoreError}};
+use fencegate_gateway::{
+    http::{self as gateway, Config},
+    store::{FindingEffect, ServedFinding, Store, StoreError},
+};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::{net::TcpListener, signal::unix::{SignalKind, signal}, time::Instant};
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+    time::Instant,
+};
 
-use crate::{args::{ServeArgs, unread_settings_hint}, output::write_stdout};
+use crate::{
+    args::{ServeArgs, bind, unread_settings_hint},
+    output::write_stdout,
+};
 
 /// The maximum number of connections that wait to be accepted. The default of 128 is too low when all clients
 /// reconnect after a restart: the system drops the excess, and those clients retry only a second later.
@@ -21,41 +31,41 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const PORT_TIMEOUT: Duration = Duration::from_secs(1);
 const PORT_PAUSE: Duration = Duration::from_millis(50);
 
-    pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
-        let config = args.config()?;
-        reload_on_sighup(&config)?;
-        raise_file_limit();
-        // Install the signal handlers before connecting, so that no signal terminates the process halfway.
-        let shutdown = shutdown_signal()?;
-        let (locks, store) = args.servers.open(args.store_connections).await?;
-        if !args.servers.are_given() {
-            warn_of_default_store(&*store);
-        }
-        if args.migrate {
-            let migrated = store.migrate().await;
-            migrated.with_context(|| format!("migrating {}", store.describe()))?;
-        }
-        if check_store(&*store).await? {
-            warn_of_small_limit(&locks, args.store_connections).await;
-        }
-        check_served(args.prepare_store(&*store).await)?;
-        let listener = listen(&args).await.with_context(|| {
-            format!(
-                "cannot listen on {} (--listen chooses another address)",
-                args.listen
-            )
-        })?;
-        let (address, scheme) = (
-            listener.local_addr()?,
-            if config.tls.is_some() { "https" } else { "http" },
-        );
-        tracing::info!(%address, store = store.describe(), lock_service = locks.service_name(), "listening");
-        // Scripts wait for this line. A closed standard output does not matter.
-        let _ = write_stdout(format!("listening on {scheme}://{address}\n").as_bytes());
-        gateway::serve(listener, shutdown, locks, store, config).await?;
-        tracing::info!("stopped");
-        Ok(())
+pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
+    let config = args.config()?;
+    reload_on_sighup(&config)?;
+    raise_file_limit();
+    // Install the signal handlers before connecting, so that no signal terminates the process halfway.
+    let shutdown = shutdown_signal()?;
+    let (locks, store) = args.servers.open(args.store_connections).await?;
+    if !args.servers.are_given() {
+        warn_of_default_store(&*store);
     }
+    if args.migrate {
+        let migrated = store.migrate().await;
+        migrated.with_context(|| format!("migrating {}", store.describe()))?;
+    }
+    if check_store(&*store).await? {
+        warn_of_small_limit(&locks, args.store_connections).await;
+    }
+    check_served(args.prepare_store(&*store).await)?;
+    let listener = listen(args.listen).await.with_context(|| {
+        format!(
+            "cannot listen on {} (--listen chooses another address)",
+            args.listen
+        )
+    })?;
+    let (address, scheme) = (
+        listener.local_addr()?,
+        if config.tls.is_some() { "https" } else { "http" },
+    );
+    tracing::info!(%address, store = store.describe(), lock_service = locks.service_name(), "listening");
+    // Scripts wait for this line. A closed standard output does not matter.
+    let _ = write_stdout(format!("listening on {scheme}://{address}\n").as_bytes());
+    gateway::serve(listener, shutdown, locks, store, config).await?;
+    tracing::info!("stopped");
+    Ok(())
+}
 
 fn warn_of_default_store(store: &dyn Store) {
     tracing::warn!(
@@ -69,10 +79,10 @@ fn warn_of_default_store(store: &dyn Store) {
 /// Listens on the address, and retries while the port is in use. A gateway that is stopping can refuse
 /// connections for half a second before its port is free, and a restart script then assumes that it has
 /// exited.
-async fn listen(args: &ServeArgs) -> io::Result<TcpListener> {
+async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let give_up = Instant::now() + PORT_TIMEOUT;
     loop {
-        match args.bind().and_then(|socket| socket.listen(LISTEN_BACKLOG)) {
+        match bind(address).and_then(|socket| socket.listen(LISTEN_BACKLOG)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < give_up => {
                 tokio::time::sleep(PORT_PAUSE).await;
             }

@@ -33,10 +33,12 @@ impl UninstallCommand {
             );
         }
         let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
-        print_line(if schema::uninstall(pool, self.delete_records, self.force).await? {
-            "fencegate is removed from this database, and no table is protected any more"
-        } else {
-            "there is no fencegate in this database"
-        })
+        print_line(
+            if schema::uninstall(pool, self.delete_records, self.force).await? {
+                "fencegate is removed from this database, and no table is protected any more"
+            } else {
+                "there is no fencegate in this database"
+            },
+        )
     }
 }

@@ -3,9 +3,9 @@
 use fencegate::PrimaryPool;
 
 use super::report::{Report, Severity};
-use crate::{commands::serve::ServeCommand, small_limit::SmallLimit};
+use crate::{args::ServeArgs, small_limit::SmallLimit};
 
-pub async fn check(report: &mut Report, pool: &PrimaryPool, serve: &ServeCommand) {
+pub async fn check(report: &mut Report, pool: &PrimaryPool, serve: &ServeArgs) {
     let Some(limit) = SmallLimit::find(pool, serve.store_connections).await else {
         return;
     };

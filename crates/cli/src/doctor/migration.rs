@@ -13,7 +13,7 @@ use super::{
     },
     serve_settings::NO_START,
 };
-use crate::commands::serve::ServeCommand;
+use crate::args::ServeArgs;
 
 /// This role, and whether the script lets it migrate: see sql/install/template.sql.
 const MAY_MIGRATE_QUERY: &str = "
@@ -52,7 +52,7 @@ pub async fn check_one_version(report: &mut Report, pool: &PrimaryPool) -> anyho
 pub async fn check_by_gateway(
     report: &mut Report,
     pool: &PrimaryPool,
-    serve: &ServeCommand,
+    serve: &ServeArgs,
 ) -> anyhow::Result<()> {
     let query = sqlx::query_as(MAY_MIGRATE_QUERY);
     let (role, may_migrate): (String, bool) = query

@@ -26,9 +26,10 @@ use super::{
     unreadable_files,
 };
 use crate::{
-    args::ServeArgs, schema::outdated_protections,
+    args::ServeArgs,
     error_messages::{describe, hidden_view_advice},
     exit_status::database_error,
+    schema::outdated_protections,
 };
 
 const POSTGRES_BUGS: &[KnownBug] = &[KnownBug {
@@ -124,7 +125,7 @@ const TRIGGER_PRIVILEGES_QUERY: &str = "
      group by c.oid order by 1";
 
 /// Runs all checks of Postgres. `serve` has the settings of a gateway that connects with this URL.
-pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyhow::Result<()> {
+pub async fn check(report: &mut Report, url: &str, serve: &ServeArgs) -> anyhow::Result<()> {
     let size = PoolSize {
         connections: 1,
         ..PoolSize::default()
@@ -211,7 +212,7 @@ async fn check_schema(
     report: &mut Report,
     pool: &PrimaryPool,
     url: &str,
-    serve: &ServeCommand,
+    serve: &ServeArgs,
 ) -> Vec<anyhow::Result<()>> {
     let may_go_on = async {
         if !migration::check_one_version(report, pool).await? {

@@ -10,13 +10,13 @@ use super::{
     unreadable_files,
 };
 use crate::{
-    args::ServeArgs,
+    args::{ServeArgs, bind},
     error_messages::describe,
 };
 
 pub const NO_START: &str = "a gateway with these settings does not start";
 
-pub fn check(report: &mut Report, serve: &mut ServeCommand) {
+pub fn check(report: &mut Report, serve: &mut ServeArgs) {
     report.server("settings of fencegate serve");
     unreadable_files::warn(
         report,
@@ -29,7 +29,7 @@ pub fn check(report: &mut Report, serve: &mut ServeCommand) {
         );
     }
     let address = serve.listen;
-    match serve.bind() {
+    match bind(address) {
         Ok(_) => {}
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
             report

@@ -10,9 +10,9 @@ use super::{
     },
     serve_settings::NO_START,
 };
-use crate::commands::serve::ServeCommand;
+use crate::args::ServeArgs;
 
-pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyhow::Result<()> {
+pub async fn check(report: &mut Report, url: &str, serve: &ServeArgs) -> anyhow::Result<()> {
     if !serve.has_tables_or_functions() {
         return Ok(());
     }

@@ -91,7 +91,7 @@ struct FailedTable {
     error: String,
 }
 
-pub async fn protect(args: &SharedArgs, schema: &str, exceptions: &[String]) -> anyhow::Result<()> {
+pub async fn protect(args: &ProtectionArgs, schema: &str, exceptions: &[String]) -> anyhow::Result<()> {
     let pool = args.connect()?;
     let query = sqlx::query_as::<_, (Oid, String, String)>(SCHEMA_QUERY).bind(schema);
     let found = query.fetch_optional(&mut *args.begin(&pool).await?).await;
@@ -134,7 +134,7 @@ pub async fn protect(args: &SharedArgs, schema: &str, exceptions: &[String]) -> 
 }
 
 /// Stores a table of `--except`.
-async fn exempt(args: &SharedArgs, pool: &PrimaryPool, schema: &str, table: &str) -> anyhow::Result<()> {
+async fn exempt(args: &ProtectionArgs, pool: &PrimaryPool, schema: &str, table: &str) -> anyhow::Result<()> {
     let mut transaction = args.begin(pool).await?;
     let spellings = exemptions::resolve(&mut transaction, table, Some(schema)).await?;
     for name in &spellings {
@@ -182,7 +182,7 @@ fn read_table(row: &PgRow) -> sqlx::Result<ListedTable> {
 
 /// Goes on if Postgres rejects a table, and fails only if the database does not answer.
 async fn protect_each(
-    args: &SharedArgs,
+    args: &ProtectionArgs,
     pool: &PrimaryPool,
     tables: Vec<ListedTable>,
     summary: &mut SchemaSummary,

@@ -1,7 +1,16 @@
 //! Connections and transactions of `protect` and `unprotect`, and their errors.
 
 use anyhow::bail;
-use fencegate::{DatabaseError, internal::{database::{SqlState, postgres::{self, PrimaryPool}}, lease::OuterLeases}};
+use fencegate::{
+    DatabaseError,
+    internal::{
+        database::{
+            SqlState,
+            postgres::{self, PrimaryPool},
+        },
+        lease::OuterLeases,
+    },
+};
 use sqlx::{Postgres, Transaction, postgres::PgDatabaseError};
 
 use crate::{args::ProtectionArgs, protection};
@@ -13,7 +22,7 @@ const MISSING_GRANT_QUERY: &str = "
         current_user, n.nspowner::regrole)
       from pg_namespace n where n.nspname = 'fencegate' and not has_schema_privilege(n.oid, 'usage')";
 
-impl SharedArgs {
+impl ProtectionArgs {
     pub fn connect(&self) -> anyhow::Result<PrimaryPool> {
         let url = self.store.required_url()?;
         if url.starts_with("sqlite:") {

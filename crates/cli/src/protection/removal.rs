@@ -13,7 +13,7 @@ use crate::args::ProtectionArgs;
 
 /// Begins with `transaction`, and commits. `name` is for messages.
 pub async fn unprotect(
-    args: &SharedArgs,
+    args: &ProtectionArgs,
     pool: &PrimaryPool,
     mut transaction: Transaction<'_, Postgres>,
     table: Oid,
@@ -31,7 +31,7 @@ pub async fn unprotect(
     })
 }
 
-async fn remove_rest(args: &SharedArgs, pool: &PrimaryPool, table: Oid) -> anyhow::Result<()> {
+async fn remove_rest(args: &ProtectionArgs, pool: &PrimaryPool, table: Oid) -> anyhow::Result<()> {
     loop {
         let mut transaction = args.begin(pool).await?;
         let is_done = match remove_next(&mut transaction, table).await {

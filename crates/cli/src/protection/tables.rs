@@ -1,7 +1,10 @@
 //! Finds a table by the name that the user has typed, and protects it.
 
 use anyhow::bail;
-use fencegate::internal::{database::postgres::{self, SQL_NAME_PATTERN}, text::shell_word};
+use fencegate::internal::{
+    database::postgres::{self, SQL_NAME_PATTERN},
+    text::shell_word,
+};
 use sqlx::{FromRow, PgConnection, Postgres, Transaction, postgres::types::Oid};
 
 use super::connection::explain;
@@ -44,18 +47,30 @@ pub struct Protection<'a> {
 }
 
 /// Protects a table, and commits. Returns the table as it was before.
-pub async fn protect(mut transaction: Transaction<'_, Postgres>, name: &str, protection: Protection<'_>) -> anyhow::Result<FoundTable> {
+pub async fn protect(
+    mut transaction: Transaction<'_, Postgres>,
+    name: &str,
+    protection: Protection<'_>,
+) -> anyhow::Result<FoundTable> {
     let table = find_table(&mut transaction, name).await?;
     sqlx::query("select fencegate.protect($1::oid, $2, $3::name, $4, $5, $6)")
-        .bind(table.oid).bind(protection.fence).bind(protection.column).bind(protection.mode).bind(protection.operations).bind(protection.prefix)
-        .execute(&mut *transaction).await.map_err(explain)?;
+        .bind(table.oid)
+        .bind(protection.fence)
+        .bind(protection.column)
+        .bind(protection.mode)
+        .bind(protection.operations)
+        .bind(protection.prefix)
+        .execute(&mut *transaction)
+        .await
+        .map_err(explain)?;
     postgres::commit(transaction).await?;
     Ok(table)
 }
 
 /// Returns whether no table in any schema has this name.
 pub async fn is_unknown(connection: &mut PgConnection, name: &str) -> anyhow::Result<bool> {
-    Ok(lookup_table(connection, name).await?.is_none() && same_name_tables(connection, name).await?.is_empty())
+    Ok(lookup_table(connection, name).await?.is_none()
+        && same_name_tables(connection, name).await?.is_empty())
 }
 
 /// Finds a table, or fails with the tables that the user may have meant.
@@ -83,4 +98,3 @@ async fn same_name_tables(connection: &mut PgConnection, name: &str) -> anyhow::
     let query = sqlx::query_scalar(SAME_NAME_QUERY).bind(name);
     query.fetch_all(connection).await.map_err(explain)
 }
-

@@ -15,17 +15,28 @@ mod trial;
 mod try_lock;
 mod verdict;
 
-use std::{ffi::OsString, time::{Duration, Instant}};
+use std::{
+    ffi::OsString,
+    time::{Duration, Instant},
+};
 
 use anyhow::ensure;
 
 pub use self::{advice::Invocation, database::TestDatabase, report::ProofReport};
-use self::{database::Commits, duplicates::find_duplicates, trial::Trial,
-verdict::{ProofVerdict, doubt_about_coverage, doubt_about_new_rows, doubt_about_takeover, doubt_about_timing}};
+use self::{
+    database::Commits,
+    duplicates::find_duplicates,
+    trial::Trial,
+    verdict::{
+        ProofVerdict, doubt_about_coverage, doubt_about_new_rows, doubt_about_takeover, doubt_about_timing,
+    },
+};
 
 /// What to test, and for how long.
 pub struct Proof {
     pub command: Vec<OsString>,
+    /// The test database, which the command gets as `DATABASE_URL`.
+    pub url: String,
     /// The tables to watch, or none for all.
     pub tables: Vec<String>,
     /// The query of the user's invariant.

@@ -243,7 +243,7 @@ impl Proof {
         let output = io::stderr().as_fd().try_clone_to_owned()?;
         command
             .args(arguments)
-            .env("DATABASE_URL", self.store.required_url()?)
+            .env("DATABASE_URL", &self.url)
             .stdin(Stdio::null())
             .stdout(output);
         Job::start_in_background(command)
