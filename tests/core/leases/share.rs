@@ -253,12 +253,14 @@ async fn no_step_is_lost_when_a_worker_is_cut_off(etcd: Option<String>) {
 
     fleet.backend.postgres.as_mut().unwrap().restart().await;
     fleet.sql = fleet.backend.session().await;
-    let newest = fleet.sql.text("select max(value)::text from tenant").await;
-    let has_gone_on = format!("select min(value) > {newest} + 8 from tenant");
-    fleet.sql.until(&has_gone_on).await;
+    let remember = "create table restart as select name, value from tenant";
+    fleet.sql.must(remember).await;
+    let has_gone_on = "select bool_and(t.value > r.value + 8) from tenant t join restart r using (name)";
+    fleet.sql.until(has_gone_on).await;
     // No fence was given up for the member that is gone.
-    let last_steps = "select count(*)::text from step where worker = 'b' and is_last and value > ";
-    assert_eq!(fleet.sql.text(&format!("{last_steps}{newest}")).await, "0");
+    let last_steps = "select count(*)::text from step s join restart r using (name)
+                       where worker = 'b' and is_last and s.value > r.value";
+    assert_eq!(fleet.sql.text(last_steps).await, "0");
 
     proxies.iter().for_each(Proxy::resume);
     fleet.until_split("a3 b3").await;
