@@ -1,6 +1,8 @@
 //! Real servers for the tests, on free loopback ports and in temporary folders. They end with the test,
 //! even if it is killed.
 
+#![allow(clippy::new_without_default, reason = "the fixtures create files and keys")]
+
 pub mod backend;
 pub mod baseline;
 pub mod certificates;

@@ -22,11 +22,11 @@ impl Random {
     /// Returns an independent generator for each stream of the same seed.
     pub fn stream(seed: u64, stream: u64) -> Self {
         let mut random = Self(seed ^ stream.wrapping_mul(0xa076_1d64_78bd_642f));
-        random.next();
+        random.next_u64();
         random
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -36,17 +36,17 @@ impl Random {
 
     /// Returns a number from 0 to `end - 1`.
     pub fn below(&mut self, end: usize) -> usize {
-        (self.next() % end as u64) as usize
+        (self.next_u64() % end as u64) as usize
     }
 
     /// Returns a number from `min` to `max`, both included.
     pub fn between(&mut self, min: u64, max: u64) -> u64 {
-        min + self.next() % (max - min + 1)
+        min + self.next_u64() % (max - min + 1)
     }
 
     /// Returns true with this probability.
     pub fn percent(&mut self, percent: u64) -> bool {
-        self.next() % 100 < percent
+        self.next_u64() % 100 < percent
     }
 
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {

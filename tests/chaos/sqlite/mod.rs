@@ -157,7 +157,7 @@ impl Storm {
         let output = self.execute(&acquire, random).await.ok()?;
         let received_at = Instant::now();
         let token = find_token(&output).unwrap();
-        let key = format!("{:x}", random.next());
+        let key = format!("{:x}", random.next_u64());
         let written = self
             .execute(&["write", fence, &key, "x", "--token", token], random)
             .await;
@@ -180,7 +180,7 @@ impl Storm {
         let response = client.lease(fence, options).try_send().await.ok()?;
         let received_at = Instant::now();
         let token = (response.status == 201).then(|| response.token())?;
-        let key = format!("{:x}", random.next());
+        let key = format!("{:x}", random.next_u64());
         let written = client.put(fence, &key, &token, "x").try_send().await;
         if written.is_ok_and(|response| response.status == 201) {
             self.history.borrow_mut().written.insert(key);
