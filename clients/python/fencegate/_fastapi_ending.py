@@ -11,6 +11,10 @@ But a stream, a file or a background task may still need the dependency that com
 The tokens end last. A dependency that has started before a token, such as an audit log, is no part of the
 route. After the response or an error, it therefore ends without that token, unless it has a session with
 changes of the route. A transaction that has entered the fence stays guarded in any case.
+
+If a dependency's cleanup raises an error after the route's commit, the caller still gets the route's
+response, and the server logs the error. An error of the database fails the request if the response has not
+been sent yet. If a takeover leaves a commit's outcome unknown, the caller gets a 500 instead of a 412.
 """
 
 import functools

@@ -2,6 +2,7 @@
 
 A middleware may read such an object, for example the user, when it gets the response. Without `require_token`
 the session is still open then. With it, the commit has expired the object, and the close has detached it.
+With an async session, a middleware can read only the object's loaded columns.
 """
 
 import sys
