@@ -9,6 +9,12 @@ Work that a block has not waited for may be meant to follow the lock, and an unr
 refusal. A thread is not refused after a loss either, because it may be a worker that later serves other code.
 Only the transaction that it has begun under the lease stays refused.
 For a lease without a block, the release ends the loans.
+
+To record a failure after a loss, start the thread or task inside `unguarded()`.
+
+If a borrower's transaction has written, the block still ends normally, and the release waits for it without
+renewals. A transaction that has only read delays nothing, unless it has locked rows, streamed a result, or
+called a volatile function. Each such read costs one more round trip, or two if it calls a function.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@
     is open, and has written         fails. Only the application may commit or roll back
 
 A lease is not renewed while its release is postponed. When it expires, a rival disconnects the transaction.
+
+A gateway disconnects the transaction at the release if the block has raised an error, or if the client has no
+database. That needs the right to terminate the session, and for a superuser's session, a superuser must own
+the schema. Otherwise the release times out with a warning, and the next holder waits for the transaction.
 """
 
 from __future__ import annotations
