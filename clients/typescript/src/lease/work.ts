@@ -6,6 +6,10 @@
  * - Otherwise a generator function is an error, because none of its body would run under the lock.
  * - A scheduled job waits for an array of promises, because it would otherwise be done without its writes.
  * - Other unfinished work gets one warning, because it may be meant to follow the lock.
+ *   That includes streams, observables, and arrays of query builders: use `await Promise.all(queries)`.
+ *
+ * Work inside another value, as in `return { rows: generator }`, is not found. Nor does `wrap` find a
+ * generator in a promise, unless the wrapped function is declared `async`.
  */
 import { Readable } from 'node:stream'
 import { types } from 'node:util'
