@@ -8,6 +8,9 @@ import java.sql.SQLException;
  * Enforces {@link Fencegate#requireLease} on one borrowed connection, for calls that have no lease.
  * Before a transaction can commit, Postgres checks that it has not written, or has entered a fence.
  * A statement in autocommit gets a transaction for that.
+ *
+ * <p>Under JTA, or on a pool that turns autocommit off, the check also follows each statement. The
+ * application must then lock before its first write.
  */
 final class LeaseRequirement {
   /**

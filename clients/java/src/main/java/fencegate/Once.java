@@ -6,7 +6,19 @@ import java.util.List;
 import java.util.Optional;
 import java.util.function.Function;
 
-/** One call of {@code oncePer} or {@code onceFor}: runs the job, or says why it is skipped. */
+/**
+ * One call of {@code oncePer} or {@code onceFor}: runs the job, or says why it is skipped.
+ *
+ * <p>If a job of {@code onceFor} leaves a write open in a transaction that it has begun, that is
+ * rolled back, and the call throws. If other code has begun it, such as a pool that turns
+ * autocommit off, the call returns {@code RAN}, and the run succeeds if the transaction commits
+ * later. With {@code withExactlyOnce}, that transaction is rolled back too. Under {@code oncePer}
+ * or {@code lead}, an open write only causes a warning, and can still commit.
+ *
+ * <p>A job inside a transaction holds its lock until that ends, so one transaction cannot run the
+ * same job for two scheduled times. From Spring 6.2 on, the job fails if a {@code NESTED}
+ * transaction around it is rolled back.
+ */
 final class Once {
   /** For how long it outlasts a restart of Postgres. The scheduler may not call again for a day. */
   private static final Duration MAX_OUTAGE = Duration.ofSeconds(30);
