@@ -47,6 +47,7 @@ type Client struct {
 
 // New returns a client that keeps up to five connections of its own, so that a busy pool cannot delay a
 // renewal. It connects at its first call. The connector is that of the driver: pgx's stdlib, or lib/pq.
+// With lib/pq, a waiter is not notified of a release, and polls for the lock.
 func New(connector driver.Connector) *Client {
 	c := &Client{connector: connector}
 	c.service = service.New(connector, c.logger)

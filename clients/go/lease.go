@@ -26,6 +26,7 @@ func FromContext(ctx context.Context) *Lease {
 }
 
 // Unguarded returns a context without leases. A guarded pool sends its statements without a token.
+// It does not remove the leases of an open transaction, or of [Client.GuardBound].
 //
 // The context is still cancelled with its parent, and the work's context is cancelled when the lease is lost
 // or the work returns. So add [context.WithoutCancel] for work that outlives the lock, or to record a failure

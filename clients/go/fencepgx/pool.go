@@ -4,6 +4,8 @@
 // tx.LargeObjects or tx.Begin. Otherwise Postgres takes the snapshot before the table is locked.
 //
 // After "discard all" on a guarded pool, one statement can fail with 26000, even if it has no arguments.
+//
+// A batch that uses Batch.BeginTx fails under the guard.
 package fencepgx
 
 import (
