@@ -28,6 +28,10 @@ impl LocksOptions {
     ///
     /// While a caller waits for a lock, one more connection can listen for releases. Postgres must allow all
     /// of these connections in addition to those of your own pool.
+    ///
+    /// Four connections are enough for a worker. More of them help if many tasks acquire locks at once, above
+    /// all far from Postgres. With only two, blocked acquisitions can take both, and hold up a renewal. The
+    /// locks cannot see the limit of a pooler.
     #[must_use]
     pub fn max_connections(mut self, connections: u32) -> Self {
         self.max_connections = Some(connections.clamp(*POOL_SIZES.start(), *POOL_SIZES.end()));

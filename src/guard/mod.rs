@@ -57,6 +57,12 @@ type ResultStream<'a> = BoxStream<'a, sqlx::Result<Either<PgQueryResult, PgRow>>
 ///
 /// If you send a statement to the pool itself and drop its future, the statement may still commit, as it may
 /// without the guard.
+///
+/// For a write, `fetch` buffers all rows in memory, and yields them after the commit. A `select` of more than
+/// 256 KiB is streamed, so you get its rows before the writes of a function in it commit.
+///
+/// A statement that spans transactions works only on the pool itself, and not behind a pooler. The first such
+/// statement on each connection costs an extra login to Postgres.
 #[derive(Debug, Clone)]
 pub struct GuardedPool {
     pool: PgPool,

@@ -36,6 +36,8 @@ impl<P: LeaseProvider> Lease<P> {
     /// When the lease ends, the pool is closed, and its calls fail with [`sqlx::Error::PoolClosed`]. The next
     /// holder terminates the connections that are still in use. A release waits for them, as for an open
     /// transaction. [`Lease::is_loss`] tells whether an error of the pool comes from a loss.
+    /// That can be an I/O error, the SQLSTATE `57P01`, or `unrecognized configuration parameter
+    /// "fencegate_lease_is_over"`. A takeover from a paused holder takes half a second longer.
     ///
     /// # Errors
     /// - [`Error::LeaseLost`] or [`Error::Refused`] if the lease has ended. [`Error::needs_new_lease`]
