@@ -2,6 +2,10 @@
 
 Only DDL, and a result that shows changed rows, count as a write. So a write inside a function goes unseen.
 That is the lesser harm: a job that is failed by mistake runs twice.
+
+A write also goes unseen in a `with` query, in a script that failed, in psycopg's `pipeline` or `stream`, in
+asyncpg's `executemany`, or in its `fetch` without `returning`. After `lease.enter`, nothing is seen on a
+connection from asyncpg's pool, or from psycopg2 without a `connection_factory`.
 """
 
 import re
