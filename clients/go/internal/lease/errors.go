@@ -44,7 +44,8 @@ func SQLState(err error) string {
 // IsDenied reports whether the role lacks a privilege.
 func IsDenied(err error) bool { return SQLState(err) == "42501" }
 
-// IsRejectedLogin reports whether Postgres has rejected the role or its password.
+// IsRejectedLogin reports whether Postgres has rejected the role or its password. A login that the driver
+// aborts has no SQLSTATE, so a leader logs a warning and keeps trying.
 func IsRejectedLogin(err error) bool { return strings.HasPrefix(SQLState(err), "28") }
 
 // NameMissingGrant adds the remedy to the error of a statement that calls one of fencegate's functions.

@@ -1,4 +1,7 @@
-/** The code that has sent a statement without a lease. When the server refuses it, that stack is gone. */
+/**
+ * The code that has sent a statement without a lease. When the server refuses it, that stack is gone. It
+ * lacks the application if a library sends from a task of its own, as Drizzle can.
+ */
 
 export interface CallSite {
   readonly stack?: string

@@ -1,6 +1,7 @@
 /**
  * The logins that have worked, by the program's pool. If Postgres rejects such a login, its password may just
- * be rotating. A login that has never worked is a mistake in the settings.
+ * be rotating. A login that has never worked is a mistake in the settings. A login that the driver aborts has
+ * no SQLSTATE, so `lead` logs a warning and keeps trying.
  */
 import { sqlstate } from './errors.ts'
 

@@ -2,6 +2,7 @@ package fencegate;
 
 import java.time.Duration;
 
+// The clock stops while the machine sleeps, so only the next renewal or write then notices a loss.
 /** A point in time on the monotonic clock. */
 record Deadline(long nanos) {
   /** Longer times would overflow. */
