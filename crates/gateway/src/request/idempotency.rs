@@ -3,6 +3,8 @@
 //! A request claims its key before any of the user's SQL runs, and inserts it with its answer at the end. If
 //! the write is a single statement, both steps are part of it. A retry fails at the claim, and only a request
 //! that has failed looks for a stored answer.
+//!
+//! Because of that failure, each replay leaves a harmless error in the Postgres log.
 
 use std::borrow::Cow;
 

@@ -1,17 +1,19 @@
-//! docs/http.md and docs/rows.md: their requests have the responses on the page, and no route and no problem
-//! is missing there.
+//! docs/http.md and docs/rows.md: their requests have the responses on the page, and no route is missing
+//! there. docs/routes.md: its tables of problem types and list parameters are up to date.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use fencegate::internal::handler::problem::types::PROBLEM_TYPES;
 use regex::Regex;
 use serde_json::Value;
-use testkit::Backend;
+use testkit::{Backend, manual::assert_up_to_date};
 
 use super::run;
 use crate::terminal::Terminal;
 
 const HTTP_PAGE: &str = include_str!("../../../../../docs/http.md");
 const ROWS_PAGE: &str = include_str!("../../../../../docs/rows.md");
+const ROUTES_PAGE: &str = include_str!("../../../../../docs/routes.md");
 
 /// Returns the operations in the description of the API: method, route, and operation.
 fn operations(description: &Value) -> impl Iterator<Item = (String, &String, &Value)> {
@@ -81,6 +83,38 @@ fn every_problem_is_on_the_page() {
     }
     assert!(problems.len() > 30, "{problems:?}");
     for problem in problems {
-        assert!(HTTP_PAGE.contains(&problem), "{problem}");
+        assert!(ROUTES_PAGE.contains(&problem), "{problem}");
     }
+}
+
+#[test]
+fn table_of_problem_types_is_up_to_date() {
+    let mut groups: BTreeMap<(u16, bool), Vec<String>> = BTreeMap::new();
+    for problem in PROBLEM_TYPES {
+        let group = (problem.status.as_u16(), problem.is_retryable);
+        let name = format!("`{}`", problem.name);
+        groups.entry(group).or_default().push(name);
+    }
+    let mut table = String::from("| status | retryable | names |\n| --- | --- | --- |\n");
+    for ((status, is_retryable), names) in groups {
+        let retryable = if is_retryable { "yes" } else { "no" };
+        table += &format!("| {status} | {retryable} | {} |\n", names.join(", "));
+    }
+    assert_up_to_date("docs/routes.md", "problem types", &table);
+}
+
+#[test]
+fn table_of_list_parameters_is_up_to_date() {
+    let api = description();
+    let operation = &api["paths"]["/v1/fences/{fence}/tables/{table}"]["get"];
+    let mut table = String::from("| parameter | meaning |\n| --- | --- |\n");
+    for parameter in operation["parameters"].as_array().unwrap() {
+        // The object stands for the filters, which have the names of their columns.
+        if parameter["in"] == "query" && parameter["schema"]["type"] != "object" {
+            let name = parameter["name"].as_str().unwrap();
+            let meaning = parameter["description"].as_str().unwrap().replace('\n', " ");
+            table += &format!("| `{name}` | {meaning} |\n");
+        }
+    }
+    assert_up_to_date("docs/routes.md", "list parameters", &table);
 }
