@@ -3,6 +3,10 @@
 //!
 //! The reset shares its round trip with the commit or the rollback. So it needs no further wait, and a pooler
 //! cannot give the session to another client in between.
+//!
+//! Prepared statements and `currval` outlast the reset. A custom setting of a pooler or a login trigger
+//! outlasts it only if `sql/rows/custom_setting_names.sql` found its name when the session began. So after a
+//! migration that first reads such a setting, the operator has to restart the pooler.
 
 /// Returns the statement that must precede the settings of a request's transaction.
 pub(super) fn save(is_pooled: bool) -> String {

@@ -1,4 +1,7 @@
 //! The call of a function.
+//!
+//! The result has its `timestamptz` values in UTC. The session's time zone affects only JSON that the
+//! function builds itself.
 
 use sqlx::Row;
 

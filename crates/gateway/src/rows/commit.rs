@@ -1,5 +1,7 @@
 //! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
 //! changed, stores the response under the idempotency key, and resets the session if needed.
+//!
+//! A result can still have an outdated version if a deferred trigger of another table changes its row.
 
 use fencegate::internal::database::postgres::column;
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};

@@ -44,6 +44,8 @@ pub enum RowError {
     #[error("{0}")]
     Duplicate(Box<Violation>),
     /// The statement left the row out.
+    /// Whatever a trigger did before it returned null is rolled back. So a soft delete must be a function,
+    /// and not a `before delete` trigger.
     #[error("a trigger, a rule or a policy of the table has skipped the write, so nothing was changed")]
     Skipped,
     /// A grant or a policy does not let the gateway's role do this.

@@ -2,6 +2,9 @@
 //!
 //! The caller gets an error that its row is invalid. But usually only the table's owner can fix the cause, so
 //! the gateway also logs it.
+//!
+//! The fix is to add the partition, or to widen the column. A `serial` column also needs
+//! `alter sequence ... as bigint`.
 
 use std::{collections::HashMap, time::Duration};
 

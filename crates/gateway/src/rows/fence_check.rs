@@ -6,6 +6,8 @@
 //! own text, so the user's SQL never sees a caller's spelling in a fence column or a fence argument.
 //!
 //! Only Postgres can compute a generated fence column, so `generated_fence` checks its inputs there.
+//!
+//! Foreign keys are not checked, so a row can refer to a row of another fence.
 
 use std::borrow::Cow;
 

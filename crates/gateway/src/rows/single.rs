@@ -4,6 +4,9 @@
 //! fails, so it can run in autocommit. Therefore no check that can fail may come after it. A put of a new
 //! row needs a second statement, and Citus or a generated fence column can need more. If the statement is the
 //! whole request, it also claims the idempotency key, and stores the response.
+//!
+//! If the table is partitioned by a date or a time in its key, a request for one row locks all partitions, as
+//! a prepared statement can with any key. A thousand partitions need a higher `max_locks_per_transaction`.
 
 use fencegate::internal::database::SqlState;
 

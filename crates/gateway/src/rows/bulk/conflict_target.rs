@@ -1,5 +1,8 @@
 //! The conflict target of a bulk write: the columns by which it finds existing rows, and the unique indexes
 //! on those columns.
+//!
+//! `on_conflict` names only columns. For an index on an expression, such as `lower(email)`, the user has to
+//! index a generated column, or write the `insert` in a function.
 
 use std::collections::BTreeSet;
 

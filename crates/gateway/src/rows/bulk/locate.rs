@@ -3,6 +3,8 @@
 //! A binary search finds the shortest prefix of the rows that fails with the same error. The caller always
 //! gets the original error, because a prefix can also fail for other reasons, such as a reference to a later
 //! row.
+//!
+//! Each attempt is rolled back, but can use up sequence values.
 
 use fencegate::internal::database::SqlState;
 

@@ -4,6 +4,8 @@
 //! written for that fence. `on conflict do nothing` hides such a row, but the `where` of
 //! `on conflict do update` can see it. So the statement uses `do update`, with a condition that checks the
 //! row and is never true. Where `do update` is not possible, a skipped row fails the write.
+//!
+//! As a side effect, `do update` locks each existing row, and fires `after update` statement triggers.
 
 use sqlx::Row;
 

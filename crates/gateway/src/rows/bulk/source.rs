@@ -78,6 +78,7 @@ impl<'a> RowSource<'a> {
         separate(&mut self.json);
         self.json.push(b'{');
         for value in values {
+            // A generated column's value is ignored, although the write of one row would check it.
             if !table.columns[value.name].is_generated && table.fence_column() != Some(value.name) {
                 self.add_value(value);
             }

@@ -144,6 +144,8 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
     ///
     /// With a partial index this returns `None`, because only `on conflict` can tell whether a row belongs in
     /// that index.
+    ///
+    /// That `update` fires no `before insert` trigger, so the row must have its key exactly as it is stored.
     fn update_first(&self) -> Option<String> {
         if !self.bulk.is_upsert() || !self.has_target() || self.bulk.target.is_partial() {
             return None;

@@ -104,7 +104,8 @@ pub(in crate::rows) enum UniqueIndexKind {
     Deferrable,
     Plain,
     Partial,
-    /// `without overlaps`.
+    /// `without overlaps`. `merge-duplicates` updates a row whose period is the same, and fails if the
+    /// periods only overlap. `ignore-duplicates` skips the row in both cases.
     Temporal,
 }
 
