@@ -3,6 +3,9 @@
 //! With `sslmode=prefer`, the default, libpq tries again without TLS if the encrypted connection fails. With
 //! `allow` it does so in the other order. sqlx 0.9.1 makes only the first attempt, and its TLS library
 //! accepts fewer certificates than OpenSSL.
+//!
+//! After a fallback, a pool's later connections are unencrypted too, until the server rejects such a
+//! connection or the process restarts.
 
 use std::io::ErrorKind;
 

@@ -2,6 +2,10 @@
 //!
 //! The parser of sqlx 0.9.1 differs from libpq in many details, and ignores what it does not know.
 //! `crates/cli/tests/program/connections/connection_strings.rs` compares this one with psql.
+//!
+//! Unlike psql, this accepts a key file that other users can read, but only as PEM. `ssl=false` means
+//! `sslmode=disable`. An `sslmode` in the same string wins over `ssl`, but except in a JDBC URL, a later
+//! `ssl=true` raises it to at least `require`, as in psql.
 
 mod certificate_files;
 mod connection_string;
