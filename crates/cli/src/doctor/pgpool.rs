@@ -1,4 +1,7 @@
 //! Checks of Pgpool-II, whose default settings do not work with fencegate.
+//!
+//! `load_balance_mode` is on by default. `failover_on_backend_shutdown` is off by default in version 4.6.1,
+//! but on in 4.3.5, whose sample file says otherwise.
 
 use fencegate::internal::database::postgres::{PrimaryPool, acquire};
 use sqlx::{AssertSqlSafe, Row};
