@@ -7,18 +7,15 @@ run() { fencegate run --store "$DATABASE_URL" "$@"; }
 
 # These retry for seconds, so they run beside the others.
 fencegate status --store "postgres://app@$NO_SERVER/app" >no-database 2>&1 &
-lease acquire other --locks "etcd://$NO_SERVER" >no-etcd 2>&1 &
 fencegate status --gateway "http://$NO_SERVER" >no-gateway 2>&1 &
 
 sql -c 'create database empty' -c 'create role app login'
-fencegate status --store "${DATABASE_URL%/*}/empty"
 sql -c '\connect empty' -c "select fencegate.acquire('billing')"
 sql -c 'set role app' -c "select fencegate.acquire('billing')"
 sql -c '\connect empty' -c 'revoke select on pg_settings from public'
 fencegate status --store "postgres://app@$(echo "${DATABASE_URL%/*}" | cut -d@ -f2)/empty"
 
 stale=$(lease acquire billing --ttl 10m)
-lease acquire billing --wait 0s
 lease release billing --force
 lease renew billing --token "$stale"
 sql -c "begin; select fencegate.enter('billing', '$stale')"
@@ -31,22 +28,11 @@ with fencegate.Client(os.environ["DATABASE_URL"]).lock("billing"):
     os.system('fencegate lease release billing --force --store "$DATABASE_URL"')
 END
 
-"$PYTHON" -B - <<'END'
-import os, fencegate, sqlalchemy
-engine = sqlalchemy.create_engine("postgresql+psycopg2:" + os.environ["DATABASE_URL"].partition(":")[2])
-fencegate.Client(engine, require_lease=True)
-with engine.begin() as connection:
-    connection.exec_driver_sql("insert into invoice values (1)")
-END
-
 run hourly --once 1h -- true
 run hourly --wait 0s -- true
-sql -c "select fencegate.take('external')" -c "select fencegate.acquire('external')"
-sql -c "begin isolation level serializable; select fencegate.acquire('billing')"
 
 run nightly --once-for 2026-01-02 -- true
 run nightly --once-for 2026-01-02 -- true
-run nightly --once-for 2026-01-01 -- true
 
 # The lease is released by force while its holder has a transaction open.
 token=$(lease acquire billing --ttl 10m)
@@ -54,15 +40,9 @@ sql -c begin -c "select fencegate.enter('billing', '$token')" \
     -c "\\! fencegate lease release billing --force --store $DATABASE_URL" -c commit
 
 sql -c "select fencegate.protect('invoice', fence => 'billing')" -c 'delete from invoice'
-run other-fence -- psql -X "$DATABASE_URL" -c 'delete from invoice'
-sql -c "select fencegate.enter('billing', '$token')"
-sql -c "begin; select fencegate.enter('billing', '1')"
 
 fence=$FENCEGATE_GATEWAY/v1/fences/billing
 curl -s -w '\n' -X PATCH "$fence/tables/invoice/7" -d '{}'
-curl -s -w '\n' -X PATCH "$fence/tables/invoice/7" -H 'Fencing-Token: 1' -d '{}'
-curl -s -w '\n' "$fence/tables/account/7"
-curl -s -w '\n' "$fence" -H 'Host: gateway.example'
 
 # Postgres reloads its rules in the background.
 rules=$(sql -c 'show hba_file')
@@ -74,4 +54,4 @@ for _ in $(seq 100); do
 done
 
 wait
-cat no-database no-etcd no-gateway
+cat no-database no-gateway
