@@ -7,6 +7,9 @@
 --
 -- A job's name must begin with one of `prefixes` or be one of `names`, and must contain `search`. Only 10,000
 -- jobs are examined, because an application may name a job after each order.
+--
+-- Without scheduled times, a run counts only if it has reported a success or an exit code, and the job is not
+-- overdue while it runs. A weekday job is wrongly overdue on its first weekend.
 create or replace function fencegate.jobs(
     prefixes text[] default '{""}', names text[] default '{}', search text default ''
 ) returns table (fence text, state text, last_success_at timestamptz, last_run_at timestamptz,

@@ -1,5 +1,9 @@
 -- Returns a job's latest 30 scheduled times, and their outcomes: succeeded, running, failed or missing.
 -- Missing times are inferred from the median interval. src/fence/recent_times/ does the same for SQLite.
+--
+-- That needs three scheduled times, and is only an estimate for a monthly job or across a change of daylight
+-- saving time. A weekday job misses its weekends. The next time is missing once it is an eighth of the
+-- interval late.
 create or replace function fencegate.recent_times(fence text)
     returns table (scheduled_for timestamptz, outcome text)
     language plpgsql stable security definer set search_path = pg_catalog, pg_temp

@@ -1,4 +1,6 @@
 -- Adds to a lease in the history who has ended it or its reservation by force, and why.
+--
+-- A lease that had expired, or a job whose reservation was ended, keeps its outcome.
 create or replace function fencegate.record_force_release(fence text, number bigint, forced_by text, reason text)
     returns void
     language plpgsql volatile

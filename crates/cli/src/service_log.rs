@@ -1,6 +1,8 @@
 //! The log of `serve`. It drops lines while its reader is stalled, because renewals must go on.
 //!
 //! Lines are written synchronously. A buffer would lose the warnings of a gateway that fails to start.
+//!
+//! An unread terminal, as with `docker run -t`, and a reader that is only slow can still hold the gateway up.
 
 use std::{
     io::{self, Write},

@@ -13,6 +13,10 @@
 //!
 //! The duration of the attempts themselves would not show an overload, because a takeover also waits for the
 //! last holder's transactions.
+//!
+//! A process has to learn that a server is only distant, so its first burst of some hundred acquisitions
+//! takes about four round trips longer than later ones. Responses that take over three seconds always count
+//! as overload.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! The queue of a fence: a key for each client that has the lock, or waits for it.
+//!
+//! The waiter of a client that has disconnected keeps its place until the gateway has removed it, as in
+//! ZooKeeper. If hundreds leave at once, that can take over a second, in which an acquisition without `wait`
+//! can fail although the fence is free.
 
 use std::sync::Arc;
 use std::time::Duration;

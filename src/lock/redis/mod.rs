@@ -13,6 +13,9 @@
 //! of the cluster: see `connector.rs`.
 //!
 //! The server must support the protocol RESP3, as Redis 6 or newer and Valkey do.
+//!
+//! In a cluster, a master whose queue is over a second long can be taken for a silent one. Its requests are
+//! then sent again, which can cost leases.
 
 mod connection;
 mod connector;

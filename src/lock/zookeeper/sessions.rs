@@ -4,6 +4,9 @@
 //! address. So locks with similar TTLs share a session. All locks whose TTL exceeds the server's maximum
 //! session timeout also share one. When a session is full, another one begins. Idle sessions are
 //! disconnected.
+//!
+//! After its leader is killed, ZooKeeper 3.8.0 can log that a `NEWLEADER ACK` is "from a different epoch",
+//! and form a quorum only after `initLimit`. If that takes most of a TTL, holders lose their leases.
 
 use std::{
     cmp::Reverse,
