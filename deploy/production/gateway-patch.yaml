@@ -1,3 +1,4 @@
+# Gives the gateways the files of this folder, and TLS. With TLS, all three probes need the scheme HTTPS.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
