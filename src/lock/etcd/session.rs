@@ -1,6 +1,9 @@
 //! Sessions: etcd leases that are reused, for one lock at a time.
 //!
 //! If the process dies, the lease expires after its TTL, and etcd deletes the key that is attached to it.
+//!
+//! etcd's minimum TTL is 1.5 times its election timeout, in whole seconds. A new leader starts each TTL
+//! again. The feature `LeaseCheckpoint` prevents that only if the TTL exceeds five minutes.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

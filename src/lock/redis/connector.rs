@@ -2,6 +2,11 @@
 //!
 //! A connection leads to one server until that redirects a request. If the server belongs to a cluster, it
 //! names the others. They are tried when the servers of the URL do not answer.
+//!
+//! A sentinel must respond within half a second. Until a dead master is replaced, an acquisition can fail
+//! with a retryable error, however long its `wait` is. So can one that meets a pause of writes of over five
+//! seconds. After `SENTINEL FAILOVER`, the old master still grants locks for about eleven seconds, and those
+//! are lost.
 
 use std::{
     collections::HashMap,

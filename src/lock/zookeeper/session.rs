@@ -4,6 +4,15 @@
 //! ensemble keeps its sessions. Requests do not wait that long if another server works. Each session is
 //! probed, and while it is silent, a new session that has connected meanwhile is its *stand-in*. The stand-in
 //! reads and deletes for the silent session, and adopts its locks when they are renewed.
+//!
+//! A session is full at about 4,000 locks. A dead holder's lock ends with its session, whose timeout is
+//! rounded up to at most 1.25 times the TTL, and is at least the server's `minSessionTimeout`. If a gateway
+//! stops before such a lock has expired, that time starts again. A lease survives responses that take up to a
+//! third of its TTL.
+//!
+//! Each fence has a container znode. The server deletes at most `znode.container.maxPerMinute` empty ones a
+//! minute, by default 10,000. If a fence's first acquisition is abandoned, its znode may never have had a
+//! child. Version 3.9 and older keep such a znode, unless `znode.container.maxNeverUsedIntervalMs` is set.
 
 use std::{fmt, pin::pin, sync::Arc, time::Duration};
 

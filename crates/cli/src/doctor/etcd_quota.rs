@@ -1,4 +1,6 @@
 //! The quota of an etcd before version 3.6, which reports it only in its metrics.
+//!
+//! The metrics are not read over TLS, so `doctor` assumes the default quota there.
 
 use std::time::Duration;
 
