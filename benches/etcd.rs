@@ -1,4 +1,8 @@
 //! Leases over etcd, and Go's mutexes on the same server.
+//!
+//! Go's mutex uses only etcd, whereas a lease also stores its token in Postgres. Leases of different fences
+//! share those commits. On one fence, fencegate is faster because only one waiter of each process contacts
+//! etcd.
 
 use std::{
     path::PathBuf,

@@ -1,4 +1,7 @@
 //! Fenced writes of records through the gateway, which wrk sends.
+//!
+//! Single records are sent with `PUT`, under 100 fences, and concurrent ones share a commit. The rates count
+//! records. The baseline is a prepared `update` of one row, which pgbench sends.
 
 use std::{
     fmt::Write,

@@ -1,4 +1,8 @@
 //! Statements that pgbench repeats, prepared, on a Postgres server with the settings of its package.
+//!
+//! A fenced transaction calls `enter` in a statement of its own, and a fenced `update` calls it inside the
+//! `update`. A protected table has the token on the connection, as under `fencegate run`. The writes of
+//! 10,000 rows use one statement. The first page lists 100 fences.
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
 use testkit::{Postgres, postgres};

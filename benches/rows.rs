@@ -1,5 +1,12 @@
 //! The requests of our clients for the table of `deploy/production`, and the same work in SQL on a copy that
 //! is not protected. A client sends an idempotency key with each write, and its token with each read.
+//!
+//! The table has 100,000 rows of 50 tenants. The rates count requests, and the filter of a list matches half
+//! of the rows. The other side does the work of each request in one statement.
+//!
+//! The manual's costs of hash partitions and of a large column are estimates from Postgres' processor time
+//! for 200 requests. With those partitions, Postgres plans each `PATCH` again. A large column costs time
+//! because the version is a hash of the whole row.
 
 use std::time::Duration;
 

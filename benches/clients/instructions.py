@@ -1,4 +1,13 @@
-"""Instructions that Postgres executes for a lease or a write. callgrind counts them, whatever the load."""
+"""Instructions that Postgres executes for a lease or a write. callgrind counts them, whatever the load.
+
+Each figure for an update is the mean of 20 prepared calls in autocommit. With a `fence_column`, it holds for
+the rows of the fence that the transaction has entered last. The rows of its other fences take nearly twice as
+many instructions.
+
+For `acquire_many`, the baseline is only the `insert`. All leases last less than a second, so they write no
+history. They take the fast paths `acquire_free` and `release_idle`, which save an estimated 44 % of the
+instructions.
+"""
 
 import re
 import subprocess

@@ -1,4 +1,9 @@
-"""What the CLI's commands cost in a database with many tables, fences or rows."""
+"""What the CLI's commands cost in a database with many tables, fences or rows.
+
+Of the round trips of `run`, eight are for its login and for the check that no pooler shares its session. Each
+of its six statements takes up to three, because sqlx prepares a statement first, and pings the connection
+afterwards. One more checks for a shortage of connections. The memory is the peak of the CLI's process.
+"""
 
 import os
 import subprocess

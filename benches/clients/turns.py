@@ -3,6 +3,13 @@
 A worker reads one order from each line: the kind of lock, the time at which it stops, and for how long it
 holds the lock in each turn. It answers with a line that has the start and the end of each turn. All times are
 seconds of the monotonic clock, which the processes of a machine share.
+
+Each process requests the lock again right after releasing it. The advisory lock is `pg_advisory_lock`, called
+from the same language, and serves its waiters in order, as fencegate does. redis-py's lock has no queue, so
+the same process usually gets it again, and Redis writes nothing to disk here.
+
+Behind PgBouncer, waiters get no notifications. This PgBouncer keeps no prepared statements, so an acquisition
+takes more round trips in Rust than in Python.
 """
 
 import itertools

@@ -6,6 +6,10 @@ By default, the crowd is large enough to cost leases on two slow cores. `--crowd
 
 The program fails if a lease is lost, if a gateway exceeds the memory limit in deploy/, or if the fleet is not
 normal before the crowd and a minute after it. FENCEGATE_TEST_PROGRAM should name an optimized build.
+
+A plain release build or `--rate 200` makes losses more likely. With an RSA key, nginx needs an estimated 0.4
+of a core for 100 new clients a second. A holder whose request has timed out must then reconnect behind
+thousands of newcomers.
 """
 
 import argparse
