@@ -1,5 +1,9 @@
 //! The identity of a database. Several databases may share a lock service, and have fences with the same
 //! name.
+//!
+//! A forced release does not remove the lock of another database, and only revokes the token in its own. But
+//! a database that was restored from another's base backup has the same identity, so a forced release there
+//! ends the original's lease.
 
 use std::fmt;
 

@@ -9,6 +9,9 @@
 //! - An attempt that fails cancels its own delivery. If none is left, it releases the lease as unused.
 //! - After that, no delivery can be recorded for the nonce, because the release of its lock may still be on
 //!   its way. A later attempt acquires the fence with a new nonce.
+//!
+//! There is no undo with SQLite, or if the gateway stops before it reaches the database again. A plain lease
+//! is never undone, and stays until its TTL expires.
 
 use std::{sync::Arc, time::Duration};
 

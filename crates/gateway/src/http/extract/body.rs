@@ -1,5 +1,8 @@
 //! Bodies of requests and responses. Large bodies share one memory limit, and the results of writes have
 //! another. A request body that ends early is never mistaken for a complete one.
+//!
+//! Over HTTP/2, a body that waits for memory stalls the other bodies of its connection. The connection can
+//! then need more memory than the manual allows for it.
 
 use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
