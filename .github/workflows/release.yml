@@ -1,5 +1,13 @@
 # A tag such as v1.2.3 builds the packages, tries each of them, and publishes them. Each registry has a job of its
-# own, so that one can be repeated alone. CONTRIBUTING.md names the secrets.
+# own, so that one can be repeated alone.
+#
+# Before the first release, run `tools/set-repository https://github.com/OWNER/NAME`, and commit the result. Add the
+# secrets CARGO_REGISTRY_TOKEN, PYPI_TOKEN, MAVEN_USERNAME, MAVEN_PASSWORD, MAVEN_GPG_KEY and MAVEN_GPG_PASSPHRASE.
+# You must own the group on Maven Central.
+#
+# npm uses trusted publishing, which needs a package that exists. So the job `npm` fails in the first release. Publish
+# the four .tgz files of the drafted release with `npm publish`. Then add this file as a trusted publisher of each
+# package, and allow it to publish.
 name: release
 on:
   push:

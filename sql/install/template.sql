@@ -71,7 +71,7 @@ begin
         checksum       bytea not null,
         execution_time bigint not null
     );
-    -- `pg_dump --schema-only` keeps the comment, but not the rows. The first release wrote no comment.
+    -- `pg_dump --schema-only` keeps the comment, but not the rows. A stored table may have no comment.
     if to_regclass('fencegate.current_token') is not null and not exists (select from fencegate.migration) then
         dumped := coalesce(substring(obj_description('fencegate.migration'::regclass) from '[0-9]{14}'),
                            '20261225000001');

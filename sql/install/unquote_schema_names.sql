@@ -1,4 +1,4 @@
--- Up to 0.1.8, protect_schema stored a name that needs quotes with its quotes, so no check found the row.
+-- A stored name of a protected schema may include its quotes. No check would find that row.
 with quoted as (
     delete from fencegate.protected_schema p using pg_namespace n
      where p.name = quote_ident(n.nspname)::name

@@ -1,7 +1,7 @@
 -- Returns the end of the names of a partitioned table's row triggers. Postgres copies these triggers to each
 -- partition, and refuses to attach a table that has one of their names already. So each table needs its own.
 --
--- A table keeps its suffix after a rename or a restore. Until 0.1.14, that was its level in the partition
+-- A table keeps its suffix after a rename or a restore. A stored suffix may be a level in the partition
 -- tree. A new suffix is a hash of the table's name, so that the same migrations give the same dump.
 create or replace function fencegate.trigger_suffix(relation regclass) returns text
     language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off

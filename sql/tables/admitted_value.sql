@@ -1,4 +1,4 @@
--- Only for the triggers of 0.2.0, until fencegate.renew_protections has replaced them.
+-- Only for outdated triggers, until fencegate.renew_protections has replaced them.
 create or replace function fencegate.admitted_value(
     relation regclass, trigger text, fence_column text, prefix text
 ) returns text

@@ -1,4 +1,4 @@
--- Only for the triggers of 0.1.14 in optional mode, until fencegate.renew_protections has replaced them.
+-- Only for outdated triggers in optional mode, until fencegate.renew_protections has replaced them.
 -- Returns whether fencegate.admit_tokens has yet to admit a token of this transaction.
 create or replace function fencegate.has_unchecked_token() returns boolean
     language plpgsql volatile

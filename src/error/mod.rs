@@ -1,4 +1,9 @@
 //! The error of leases, locks and fenced transactions.
+//!
+//! Each layer has one error type, and converts those below it: the SQLSTATEs of class `ZF`, `DatabaseError`,
+//! [`Error`], the gateway's `StoreError` and `ApiError`, and `ClientError`. The guard returns `sqlx::Error`,
+//! which `?` converts. Code branches on variants and SQLSTATEs. It matches a message only where a server or a
+//! library has no code for the cause, as for etcd, SQLite and TLS.
 
 mod refusal;
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]

@@ -1,4 +1,8 @@
 //! Refused writes, and the table of their reasons.
+//!
+//! To add a reason, follow an existing one: `git grep -i -e ZF002 -e 'not.\?renewed'` finds each place. Begin
+//! with `sql/tokens/refusal.sql` and `refuse.sql`. Each client has such a table, and the gateway needs a
+//! problem type.
 
 use std::fmt;
 

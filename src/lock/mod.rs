@@ -17,6 +17,11 @@
 //!
 //! Postgres and SQLite need no lock service: [`Fences::acquire`](crate::fence::Fences::acquire) grants the
 //! lock and the token in one step.
+//!
+//! A new service implements these traits behind a feature, and its waiters give up their turn (see
+//! `admission`). Add it to `src/connect`, the CLI's `args/servers.rs` and `doctor/lock_services.rs`, and the
+//! manual. For the tests, add it to `testkit`, `tests/servers.txt`, `tools/install-dependencies`,
+//! `tools/lint-rust`, and the lists of services in `tests/core/{conformance,fault_injection,recovery}`.
 
 pub(crate) mod admission;
 #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]

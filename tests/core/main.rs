@@ -1,6 +1,6 @@
 //! Tests of the core: leases, the rule that only the current token writes, and records, on real servers.
 //!
-//! CONTRIBUTING.md lists the tests of each promise.
+//! tests/README.md lists the tests of each promise.
 
 mod conformance;
 mod database;

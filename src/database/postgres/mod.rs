@@ -5,6 +5,10 @@
 //! the connection, and the outcome of a commit is unknown. There is no such limit for migrations, or for
 //! statements that a caller sends on a transaction or a connection. Connections that died while idle are
 //! replaced without an error.
+//!
+//! The guard and the fenced pool take connections themselves, because they use the application's pool.
+//! `primary_pool/checkout.rs` decides between a login and an idle connection, and `sqlx_gaps` has the
+//! workarounds for sqlx.
 
 pub(crate) mod commit;
 mod connection_errors;

@@ -17,7 +17,7 @@
 //!
 //! | bytes of the side file | content |
 //! | --- | --- |
-//! | 0 to 3 | the only count that releases up to 0.1.14 know. It matters only if no other count follows |
+//! | 0 to 3 | the only count of the short format. It matters only if no other count follows |
 //! | 4 to 19 | the identity of the copy |
 //! | from 20 | counts of four bytes each, in any order |
 
@@ -72,7 +72,7 @@ pub(super) struct SideFile {
 struct Remembered {
     /// The highest count.
     count: CommitCount,
-    /// Whether the file ends after the identity, as releases up to 0.1.14 leave it.
+    /// Whether the file ends after the identity, which is the short format.
     has_old_format: bool,
     /// Identifies the current copy of the database. It is nil until the first restore is detected.
     copy: Uuid,

@@ -5,6 +5,8 @@
 //! Ctrl-C and Ctrl-Z. In a pipeline, or in the background of a script, other programs need the terminal, too.
 //! There the command of `run` stays in the group of this process. So does that of a scheduled job on any
 //! terminal, because it must stay due after Ctrl-C, and so this process has to see that signal.
+//!
+//! Before you change how a job ends, add a row to the table in `tests/program/run/endings.rs`.
 
 use std::{
     collections::HashSet,

@@ -1,6 +1,7 @@
 //! The changelog stays short.
 
 const MAX_WORDS: usize = 200;
+const MAX_UPGRADE_WORDS: usize = 1000;
 
 /// Counts as `wc -w` does, so headings and the dashes of lists are words.
 #[test]
@@ -11,8 +12,8 @@ fn each_release_has_at_most_200_words() {
         .collect();
     assert!(releases[0].starts_with(concat!("[", env!("CARGO_PKG_VERSION"), "]")));
     for release in releases {
-        // The steps of an upgrade come last, and have no limit.
-        let (release, _) = release.split_once("\n### Upgrade").unwrap_or((release, ""));
+        let (release, steps) = release.split_once("\n### Upgrade").unwrap_or((release, ""));
+        assert!(steps.split_whitespace().count() <= MAX_UPGRADE_WORDS, "{release}");
         let words = format!("## {release}").split_whitespace().count();
         assert!(words <= MAX_WORDS, "{words} words in {release}");
     }

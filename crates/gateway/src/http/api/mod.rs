@@ -1,4 +1,7 @@
 //! The HTTP API: one file for each group of routes. Each route stands beside its OpenAPI description.
+//!
+//! For a new route, list its errors in `openapi/responses.rs`, test its rights in
+//! `tests/gateway/security/authentication.rs`, and regenerate `docs/openapi.json`.
 
 mod bulk_writes;
 mod dashboard;
