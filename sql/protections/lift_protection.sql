@@ -1,5 +1,7 @@
 -- Lets this transaction write to a protected table without a token, and also to its partitions and the tables
 -- that inherit from it. For their owner. It takes no lock on them, and other transactions are still checked.
+-- If a write cascades to another protected table, lift that one, too. The call's row in
+-- fencegate.lifted_protection stays until the owner of the schema deletes it.
 --
 --   begin; select fencegate.lift_protection('invoice', 'undo a double payment'); update invoice ...; commit;
 create or replace function fencegate.lift_protection(target regclass, reason text default null) returns void

@@ -1,6 +1,9 @@
 -- Checks, for a write to a protected table, that this transaction has the current token of the fence: from fencegate.enter, or from the
 -- connection's own setting, PGOPTIONS='-c fencegate.token=...'. It trusts neither, and asks fencegate.admits again for each statement, which
 -- is cheap: a savepoint that is rolled back gives the token's lock up.
+--
+-- `reset all` removes a token that fencegate.enter has set. So a write behind it in the same SQL string is
+-- refused, and has to be sent separately.
 create or replace function fencegate.check_write(fence text, relation oid, is_report boolean) returns void
     language plpgsql volatile
 as $$

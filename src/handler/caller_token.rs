@@ -101,6 +101,7 @@ impl CallerToken {
     }
 
     /// Begins a transaction, and returns it together with the caller's token for this fence.
+    /// A refusal here does not appear in `fencegate rejections`.
     async fn enter<D: Database>(
         &self,
         database: &D,

@@ -57,6 +57,7 @@ impl Locks {
     /// the database server. Each call has a timeout of ten seconds.
     ///
     /// The lease checks its token once a second, and is lost when another client has taken the fence.
+    /// It is also lost if the database is unreachable for 30 seconds.
     ///
     /// # Errors
     /// - [`Error::Name`] if `fence` is not a valid [`FenceName`].

@@ -116,6 +116,9 @@ impl Lease {
 
     /// Returns whether an outage or the loss of the lease may be why the work has failed. A write may be
     /// refused before a renewal has noticed the loss.
+    ///
+    /// A fenced pool that has just discarded a connection counts as an outage, even if the cause was
+    /// `max_lifetime` or `after_release`. A connection that breaks in another task may be missed.
     async fn is_cut_off(&self) -> bool {
         let outage_at = *self.renewed.outage_at.lock();
         let entered_at = *self.renewed.work_entered_at.lock();
