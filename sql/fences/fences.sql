@@ -1,6 +1,7 @@
 -- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it,
 -- also if it is not held. `waiting` counts the clients that Postgres keeps in its queue meanwhile.
--- `scheduled_for` is the time of a run that has not been released.
+-- `scheduled_for` is the time of a run that has not been released. A lease from fencegate.take has its ttl
+-- in `lock_ttl`.
 create or replace view fencegate.fences as
     select t.name, t.number, fencegate.is_held(t) as held, t.service, t.label, t.granted_at, t.ttl,
            fencegate.lease_end(t) as expires_at, fencegate.reserved_until(t) as reserved_until, t.lock_ttl,

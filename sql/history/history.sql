@@ -1,5 +1,6 @@
 -- Who held each fence, from when to when, and how the lease ended. The present holder is included.
 -- fencegate.record_lease says which leases are left out, and fencegate.prune_history how many are kept.
+-- For an expired lease, `ended_at` is the expiry, and `taken_over_at` is the next holder's acquisition.
 create or replace view fencegate.history as
     select e.fence, e.number, e.service, e.label, e.granted_at, e.ended_at, e.outcome, e.exit_code, e.job,
            e.taken_over_at, e.scheduled_for, e.forced_by, e.force_reason

@@ -1,4 +1,5 @@
--- Stores refused writes that a program or a gateway has gathered: one entry in each array for a fence and a token.
+-- Stores refused writes that a program or a gateway has gathered. Each array has one entry for a fence and
+-- a token.
 -- `relation` and `key` say what one of these writes was meant for.
 create or replace function fencegate.record_rejections(
     source text, client text[], fence text[], reason text[], presented bigint[], current bigint[], age_ms bigint[], count bigint[],

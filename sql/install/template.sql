@@ -110,6 +110,7 @@ begin
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
+    -- Returns the revision of the installed schema.
     create or replace function fencegate.revision() returns int language sql stable as $$select @revision$$;
 
     @functions

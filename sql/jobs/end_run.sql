@@ -77,9 +77,10 @@ begin
 end;
 $$;
 
--- Ends the run of a job, with or without a scheduled time: releases its lease, writes the history, and returns
--- its verdict. A repeated call returns the same verdict, also after the lease was lost. The first reason that
--- fits applies:
+-- Releases a job's lease, writes the history, and returns the verdict. The job need not have a scheduled
+-- time. A repeated call returns the same verdict, also after the lease was lost, and the same reason until
+-- the job's next run begins. After fencegate.reopen and another run, the verdict can change, too. The first
+-- reason that fits applies:
 --
 --   succeeded  completed         a transaction of the run has committed fencegate.complete
 --   failed     work-failed       the client reports `failed`, or an `exit_code` other than 0

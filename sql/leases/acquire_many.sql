@@ -65,7 +65,7 @@ begin
 end;
 $$;
 
--- Acquires several fences, or one: all or none, so that two clients cannot wait for each other. Returns their
+-- Acquires all of the given fences or none. So two clients cannot wait for each other. Returns their
 -- tokens in the same order. While another client holds or has reserved one of them, `tokens` is null: call
 -- again after `pause`, with the same nonce.
 --

@@ -47,8 +47,8 @@ begin
 end;
 $$;
 
--- Releases a fence: after the commit nothing is written under the token any more, not even by a delayed
--- duplicate of an old request. Returns false if the lease was over already.
+-- Releases a lease, or returns false if it was over already. After the commit, nothing is written under the
+-- token any more, not even by a delayed duplicate of an old request.
 --
 -- It also returns false for a broken lease, one that fencegate.renew would refuse: a failover or a restore may
 -- have lost its writes. The fence is free then, and the history has a failure. A run that fencegate.complete

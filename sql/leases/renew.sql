@@ -1,6 +1,7 @@
--- Renews a lease: it lasts for its ttl from now, or for another one. Also if it had expired, as long as no other client has acquired the fence:
--- expiry only makes it free to take. Returns false if the lease is over: it was released, or another client has the fence. It is over as well
--- after a failover or a restore of the database, because its last writes may be lost and have to be read again.
+-- Renews a lease, or returns false if it is over. The lease then lasts for its ttl from now, or for the one
+-- that you pass. That also works after its expiry, as long as no other client has acquired the fence. A lease
+-- is over if it was released, or if another client has the fence. It is over as well after a failover or a
+-- restore of the database, because its last writes may be lost and have to be read again.
 --
 -- A data folder that was put back from a copy looks like a restart. There expiry ends the leases of then: after a restart, a lease is renewed only
 -- if the server started within ten minutes of its end.

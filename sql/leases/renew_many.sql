@@ -1,8 +1,8 @@
--- Renews up to 1,000 leases in one commit, each for its own ttl, and returns their places, from 1. The
--- conditions are those of fencegate.renew.
+-- Renews up to 1,000 leases in one commit, and returns the 1-based indexes of the renewed ones. Each lasts
+-- for its own ttl. The conditions are those of fencegate.renew.
 --
--- It waits for no row, so one fence cannot hold up the others. A lease whose place is missing may therefore
--- still live: ask fencegate.renew.
+-- It waits for no row, so one fence cannot hold up the others. A lease whose index is missing may therefore
+-- still be held: call fencegate.renew for it.
 create or replace function fencegate.renew_many(fences text[], tokens text[]) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set plan_cache_mode = force_generic_plan set enable_seqscan = off

@@ -77,8 +77,8 @@ begin
 end;
 $$;
 
--- Returns a token to a client that holds a lock of another kind: etcd, ZooKeeper, Redis, ShedLock, Kubernetes. Earlier holders of
--- the fence cannot write any more.
+-- Returns a token to the holder of an external lock. Examples are locks in etcd, ZooKeeper, Redis, ShedLock
+-- and Kubernetes. Earlier holders of the fence cannot write any more.
 --
 -- The simple form is fencegate.take('billing'). Check that you still hold your lock after it, before the first write: the call may have
 -- come late, when the lock had expired.

@@ -1,5 +1,5 @@
--- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
--- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
+-- Lists tables that have lost their protection. A trigger was dropped, disabled or replaced, or is from an
+-- earlier version, or another has taken the name of the table or its fence column. A renamed table is
 -- listed under its new name. A dropped one is not listed until another one has its name. A view with that
 -- name is listed if it is writable, and reads no protected table.
 --

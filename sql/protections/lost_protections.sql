@@ -1,5 +1,5 @@
--- Lists each table of fencegate.broken_protections once, with the statement that protects it again, and with
--- a warning that says both. `fence` is null if a column names the fence, and in optional mode.
+-- Lists each table of fencegate.broken_protections once, with its remedy. That is the statement that protects
+-- it again, and `warning` says both. `fence` is null if a column names the fence, and in optional mode.
 create or replace function fencegate.lost_protections()
     returns table (protected_table text, fence text, problem text, remedy text, warning text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off

@@ -1,6 +1,6 @@
--- Protects the definitions in a schema: no table, index, function or type in it is created, changed or dropped without the current token of the
--- fence. So a schema migration that was paused past its lease does not go on beside its successor. The rows of its tables are not protected:
--- see fencegate.protect.
+-- Protects the definitions in a schema. No table, index, function or type in it is created, changed or
+-- dropped without the current token of the fence. So a schema migration that was paused past its lease does
+-- not go on beside its successor. The rows of its tables are not protected: see fencegate.protect.
 --
 -- It uses event triggers, which only a superuser can create, or the administrator of some managed databases.
 create or replace function fencegate.protect_schema(target regnamespace, fence text) returns void

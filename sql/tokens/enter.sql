@@ -1,6 +1,6 @@
--- Lets this transaction write under the fence. Returns true, or raises an error: until the commit no newer holder can write, or even
--- acquire the fence. Pass the token as a bind parameter, because a literal ends up in logs. Of several tokens, separated by spaces, it takes
--- the fence's own.
+-- Lets this transaction write under the fence, or raises an error. Until the commit, no newer holder can
+-- write, or even acquire the fence. It returns true. Pass the token as a bind parameter, because a literal
+-- ends up in logs. Of several tokens, separated by spaces, it takes the fence's own.
 --
 --   begin; select fencegate.enter('billing', $1); update invoice set paid = true where id = 7; commit;
 --   update invoice set paid = true where id = 7 and fencegate.enter('billing', $1);

@@ -1,10 +1,16 @@
--- Lets this session write under the fence until fencegate.leave_session, for a statement that spans
+-- Lets this session write under the fence until fencegate.leave_session. It is for a statement that spans
 -- transactions: a procedure that commits, `create index concurrently`. Returns true, or raises an error as
 -- fencegate.enter does. Until then, the next holder disconnects the session even if it is idle, or has run
 -- `discard all`.
 --
--- Call both outside a transaction block. Behind a pooler in transaction mode they guard nothing, and the next
--- client of the connection would write with the token.
+-- Call both outside a transaction block. If the call's transaction is read-only or is rolled back, later
+-- commands can undo its effect:
+--   - After enter_session, `discard all` or pg_advisory_unlock_all() keeps a takeover from disconnecting
+--     the session.
+--   - After leave_session and then `discard all` or `vacuum`, a takeover may still disconnect the session.
+--
+-- Behind a pooler in transaction mode they guard nothing, and the next client of the connection would write
+-- with the token.
 create or replace function fencegate.enter_session(fence text, token text) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$

@@ -1,5 +1,5 @@
--- Returns whether this transaction writes under the fence: it has called fencegate.enter, and no newer holder can write until it ends. False
--- after an `enter` with autocommit, whose transaction is over.
+-- Returns whether this transaction writes under the fence. If so, it has called fencegate.enter, and no newer
+-- holder can write until it ends. False after an `enter` with autocommit, whose transaction is over.
 create or replace function fencegate.is_guarded(fence text) returns boolean
     language sql volatile security definer set search_path = pg_catalog, pg_temp
     return exists (

@@ -1,4 +1,5 @@
--- Like fencegate.enter, but returns false if the token may not write: for programs that then ask fencegate.refusal for the reason.
+-- Like fencegate.enter, but returns false if the token may not write. The caller must check the result, and
+-- be in a transaction block. fencegate.refusal returns the reason.
 create or replace function fencegate.try_enter(fence text, token text) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$

@@ -7,6 +7,7 @@ end $$;
 
 -- Waits for a fence, for scripts that have nothing but SQL. Returns its token, or null if another client still holds it after `timeout`.
 -- A null timeout waits for as long as it takes.
+-- It takes no nonce, so a retry waits for any lease that the first call has acquired.
 -- It holds no lock between its attempts, and no snapshot for longer than a pause, so vacuum goes on.
 --
 --   call fencegate.wait('billing', '5 min');
