@@ -1,4 +1,4 @@
-//! Exit statuses: one for each kind of error, the same in every command. docs/cli.md lists them.
+//! Exit statuses: one for each kind of error, the same in every command.
 
 use std::process::ExitCode;
 
@@ -10,23 +10,25 @@ use fencegate_gateway::store::StoreError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ExitStatus {
-    /// Any other error.
+    /// Any other error. That includes some values that are out of range, such as `--ttl 50ms`, and a
+    /// database that lacks the schema.
     Failed = 1,
     /// `doctor` found something to improve, or `prove` could not decide.
     Warnings = 3,
     /// `doctor` or `prove` found something unsafe.
     Unsafe = 4,
-    /// There is no such fence, record or SQLite file.
+    /// `lease show` or `lease release --force` finds no such fence, `read` finds no such record, or the
+    /// SQLite file does not exist. A list or `reopen` of an unknown fence succeeds.
     NotFound = 66,
     /// A server does not answer, is busy, or is not ready.
     Unavailable = 69,
     /// The record does not meet the condition.
     ConditionFailed = 73,
-    /// The outcome of a write or of a job is unknown.
+    /// The outcome of a write or of a job is unknown. A retry must come before the idempotency key expires.
     OutcomeUnknown = 74,
     /// The lock could not be acquired in time, or a job was skipped. `run` turns most skips into a success.
     Held = 75,
-    /// The lease is over.
+    /// The lease is over, for example in a repeated `lease release`.
     LeaseLost = 76,
     /// The token may not write.
     Refused = 77,
@@ -35,6 +37,59 @@ pub enum ExitStatus {
     /// There is no such command, as shells report it.
     CommandNotFound = 127,
 }
+
+/// Each exit status with its meaning, in plain text. `fencegate help exit-status` prints them, and a test
+/// generates the table in docs/commands.md from that output.
+pub const MEANINGS: [(u8, &str); 14] = [
+    (0, "success"),
+    (
+        ExitStatus::Failed as u8,
+        "any other error. With history --expect, no run has succeeded in that time",
+    ),
+    (
+        crate::USAGE_STATUS,
+        "invalid command line, or a scheduled run's release lacks its outcome",
+    ),
+    (
+        ExitStatus::Warnings as u8,
+        "fencegate doctor has warnings, or fencegate prove cannot decide",
+    ),
+    (
+        ExitStatus::Unsafe as u8,
+        "fencegate doctor or fencegate prove found something unsafe",
+    ),
+    (ExitStatus::NotFound as u8, "no such fence, record or SQLite file"),
+    (
+        ExitStatus::Unavailable as u8,
+        "a server is unreachable, busy or not ready, or fencegate doctor finds that a gateway cannot start",
+    ),
+    (
+        ExitStatus::ConditionFailed as u8,
+        "the record does not meet the condition",
+    ),
+    (
+        ExitStatus::OutcomeUnknown as u8,
+        "the outcome of a write or scheduled job is unknown. Retry a write with the same --idempotency-key, \
+         and in the same way: directly, or through a gateway as the same client",
+    ),
+    (ExitStatus::Held as u8, "the lock could not be acquired in time"),
+    (
+        ExitStatus::LeaseLost as u8,
+        "the lease is over, or --max-hold ran out. The command's commits stay",
+    ),
+    (
+        ExitStatus::Refused as u8,
+        "the token is stale, belongs to another fence, or needs a renewal because Postgres has restarted",
+    ),
+    (
+        ExitStatus::NotExecutable as u8,
+        "fencegate run cannot execute its command",
+    ),
+    (
+        ExitStatus::CommandNotFound as u8,
+        "fencegate run cannot find its command",
+    ),
+];
 
 impl From<ExitStatus> for ExitCode {
     fn from(status: ExitStatus) -> Self {

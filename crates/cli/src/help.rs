@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use clap::{Arg, ArgAction, Command, builder::Styles};
 
-use crate::output::table;
+use crate::{exit_status::MEANINGS, output::table};
 
 /// Commands that protect a table, in order. Clap wraps longer lines than the terminal has, and a wrapped
 /// command cannot be copied. So all examples fit into 80 columns.
@@ -122,12 +122,11 @@ pub fn topic(name: &str) -> Option<String> {
     }
 }
 
-/// Returns the table of exit statuses, which docs/cli.md has, too.
+/// Returns the rows of the table of exit statuses.
 fn exit_statuses() -> impl Iterator<Item = [String; 2]> {
-    include_str!("exit_statuses.md").lines().skip(2).map_while(|row| {
-        let (status, meaning) = row.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | ")?;
-        Some([status, meaning].map(str::to_owned))
-    })
+    MEANINGS
+        .into_iter()
+        .map(|(status, meaning)| [status.to_string(), meaning.to_owned()])
 }
 
 /// Variables that have no flag.
@@ -223,6 +222,12 @@ mod tests {
             .map(|[status, _]| status.parse().unwrap())
             .collect();
         assert_eq!(documented, [0, 1, 2, 3, 4, 66, 69, 73, 74, 75, 76, 77, 126, 127]);
+    }
+
+    #[test]
+    fn exit_statuses_have_no_markdown() {
+        let text = topic("exit-status").unwrap();
+        assert!(!text.contains(['`', '[', '|']), "{text}");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::{commands::Verb, exit_status::ExitStatus, output, process::interruptions};
 
 /// Only a gateway needs a thread for each core. On a large machine, these can exceed a user's `ulimit -u`.
+/// That limit must allow about ten more, for SQLite, the lookup of host names and the command of `run`.
 const COMMAND_THREADS: usize = 2;
 
 /// Starts the runtime for this command, or exits with a message.

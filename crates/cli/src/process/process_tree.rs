@@ -3,6 +3,10 @@
 //! A job consists of its command and all descendants, in any process group: `timeout` and `bash -m` start
 //! groups of their own. A process still belongs to the job after its parent has exited. The exception is a
 //! daemon, which has lost its parent and has also left the job's sessions.
+//!
+//! The list misses processes that `/proc` hides, such as those of another user under `hidepid`. Outside
+//! Linux, it can also miss a process in another group whose parent has exited. A wrapper that forwards
+//! signals, such as `timeout`, can cause a second SIGTERM, and so can a lease that is lost during a stop.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,8 @@
 //! A process that kills the command if `fencegate run` or `prove` itself is killed. Otherwise the next run
 //! would start while the old command is still running.
+//!
+//! It needs `/bin/sh`, and `pgrep` to find descendants in other process groups. It misses a process in
+//! another group that had lost its parent earlier, and a command that starts at the very moment of the kill.
 
 use std::{
     io::Write,

@@ -1,5 +1,9 @@
 //! Acquires the fence for `fencegate run`. It waits for the holder, and for servers that are full, slow or
 //! restarting.
+//!
+//! Hundreds of waiting processes are served only roughly in order. On a busy server, a waiter disconnects
+//! until its turn is nearer, for up to a minute, and later waiters can pass it meanwhile. Behind a holder
+//! that hangs, 300 waiters log in about seven times a second.
 
 use std::{
     convert::Infallible,

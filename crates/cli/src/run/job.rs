@@ -4,7 +4,12 @@
 //! terminal, `run` makes that group the foreground group, as a shell would: it reads the keyboard, and gets
 //! Ctrl-C and Ctrl-Z. In a pipeline, or in the background of a script, other programs need the terminal, too.
 //! There the command of `run` stays in the group of this process. So does that of a scheduled job on any
-//! terminal, because it must stay due after Ctrl-C, and so this process has to see that signal.
+//! terminal, because it must stay due after Ctrl-C, and so this process has to see that signal. After Ctrl-Z
+//! and `fg`, such a command runs for a moment even if its lease was lost meanwhile.
+//!
+//! If the command is killed, its group gets SIGTERM at once, so a logger in that group can lose its last
+//! lines. One that ignores the signal exits at the end of its input, as in bash's
+//! `exec > >(trap '' TERM; exec LOGGER) 2>&1`.
 //!
 //! Before you change how a job ends, add a row to the table in `tests/program/run/endings.rs`.
 

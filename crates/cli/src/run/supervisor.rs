@@ -380,6 +380,9 @@ async fn finish(lease: Lease<Backend>, outcome: Outcome) {
 
 /// Polls the fence every second, and renews the lease if its token may have stopped working. The renewal
 /// either detects the loss, or lets the token write again after a restart of the database. Never returns.
+///
+/// SQL's `force_release` leaves a lock in etcd, ZooKeeper or Redis in place, so only the next regular renewal
+/// may notice that loss.
 async fn follow_fence(lease: &Lease<Backend>) -> Infallible {
     loop {
         tokio::time::sleep(FENCE_CHECK_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! docs/cli.md: it has all verbs and variables, and its examples have the output on the page.
+//! The examples of docs/cli.md have the output on the page. The tables of docs/commands.md are generated from
+//! the program's help.
 
 use testkit::manual::assert_up_to_date;
 
@@ -6,6 +7,7 @@ use super::run;
 use crate::terminal::Terminal;
 
 const CLI_PAGE: &str = include_str!("../../../../../docs/cli.md");
+const COMMANDS_PAGE: &str = include_str!("../../../../../docs/commands.md");
 
 #[tokio::test]
 async fn every_example_has_the_output_on_the_page() {
@@ -35,8 +37,8 @@ fn verbs(help: &str) -> impl Iterator<Item = &str> {
     names.filter(|name| !["", "help"].contains(name))
 }
 
-/// Returns the table's row for a command, or the rows for its subcommands. The last column is not generated,
-/// and keeps the text that the page has.
+/// Returns the table's row for a command, or the rows for its subcommands. If the page links a command to its
+/// guide, the row keeps that link.
 fn command_rows(terminal: &Terminal, command: &str) -> String {
     let help = terminal.run(&format!("{command} -h"));
     if verbs(&help).next().is_some() {
@@ -45,18 +47,50 @@ fn command_rows(terminal: &Terminal, command: &str) -> String {
             .collect();
     }
     let summary = help.split("\n\n").next().unwrap().replace('\n', " ");
-    let first_cell = format!("| `{command}` |");
-    let old_row = CLI_PAGE.lines().find_map(|line| line.strip_prefix(&first_cell));
-    let details = old_row.and_then(|row| row.split('|').nth(1)).unwrap_or(" ");
-    format!("{first_cell} {summary} |{details}|\n")
+    let name = format!("`{command}`");
+    let link_start = format!("[{name}](");
+    let link = COMMANDS_PAGE
+        .lines()
+        .filter_map(|line| line.strip_prefix("| ")?.split(" | ").next())
+        .find(|cell| cell.starts_with(&link_start));
+    let first_cell = link.unwrap_or(name.as_str());
+    format!("| {first_cell} | {summary} |\n")
+}
+
+/// Returns the rows of the table that `fencegate help TOPIC` prints, as Markdown. A variable that stands for
+/// a flag gets only the name of that flag.
+fn topic_rows(terminal: &Terminal, topic: &str) -> String {
+    let help = terminal.run(&format!("fencegate help {topic}"));
+    let mut rows = String::new();
+    for line in help.lines().skip(1).take_while(|line| !line.is_empty()) {
+        let (name, meaning) = line.split_once(' ').unwrap();
+        let meaning = meaning.trim();
+        let cell = match meaning.split_once(": ") {
+            Some((flag, _)) if flag.starts_with("--") => format!("`{flag}`"),
+            _ => meaning.to_owned(),
+        };
+        rows += &format!("| `{name}` | {cell} |\n");
+    }
+    rows
 }
 
 #[test]
-fn every_command_is_in_the_table() {
-    let rows = command_rows(&Terminal::new(), "fencegate");
+fn reference_has_every_command_variable_and_exit_status() {
+    let terminal = Terminal::new();
+
+    let rows = command_rows(&terminal, "fencegate");
     assert!(rows.contains("`fencegate lease acquire`"), "{rows}");
-    let table = format!("| command | purpose | details |\n| --- | --- | --- |\n{rows}");
-    assert_up_to_date("docs/cli.md", "commands", &table);
+    let table = format!("| command | purpose |\n| --- | --- |\n{rows}");
+    assert_up_to_date("docs/commands.md", "commands", &table);
+
+    let rows = topic_rows(&terminal, "environment");
+    let table = format!("| variable | stands for |\n| --- | --- |\n{rows}");
+    assert_up_to_date("docs/commands.md", "variables", &table);
+
+    let rows = topic_rows(&terminal, "exit-status");
+    assert!(rows.starts_with("| `0` | success |"), "{rows}");
+    let table = format!("| status | meaning |\n| --- | --- |\n{rows}");
+    assert_up_to_date("docs/commands.md", "exit statuses", &table);
 }
 
 #[test]
@@ -69,15 +103,6 @@ fn every_variable_is_on_the_page() {
         .collect();
     assert!(names.contains(&"FENCEGATE_STORE"), "{variables}");
     for name in names.iter().filter(|name| name.starts_with("FENCEGATE_")) {
-        assert!(CLI_PAGE.contains(&format!("`{name}`")), "{name}");
+        assert!(COMMANDS_PAGE.contains(&format!("`{name}`")), "{name}");
     }
-}
-
-#[test]
-fn page_has_the_exit_statuses_of_the_program() {
-    let table = include_str!("../../../src/exit_statuses.md");
-    assert!(
-        CLI_PAGE.contains(table),
-        "copy crates/cli/src/exit_statuses.md into docs/cli.md"
-    );
 }
