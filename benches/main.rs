@@ -1,6 +1,7 @@
 //! Speed of leases, fenced transactions and fenced HTTP writes, beside peers that refuse no stale writer.
 //!
-//! `make bench`, or `ROUNDS=1 SECONDS=1 make bench` for a trial, or `ROWS=etcd make bench` for the rows with that word. docs/benchmarks.md explains the rows.
+//! `make bench`, or `ROUNDS=1 SECONDS=1 make bench` for a trial, or `ROWS=etcd make bench` for the rows with
+//! that word. docs/reference/benchmarks.md explains the rows.
 
 mod delay;
 mod etcd;

@@ -3,7 +3,7 @@
 //!
 //!     cargo run --example etcd -- postgres://localhost/app etcd://localhost:2379
 //!
-//! The feature `etcd` needs `protoc` to compile: see docs/install.md.
+//! The feature `etcd` needs `protoc` to compile: see docs/guide/install.md.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 124;
+    revision constant int := 126;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -141,7 +141,7 @@ begin
     if sign is not null then
         raise exception 'the schema fencegate is a mix of two versions, which `pg_restore --clean` of an '
                         'older backup leaves: %. Restore the backup into an empty database, and migrate '
-                        'that. If you cannot, see docs/operations.md#restore', sign;
+                        'that. If you cannot, see docs/operations/database.md#restore', sign;
     end if;
 end;
 $$;
@@ -521,7 +521,7 @@ $file$;
         checksum       bytea not null,
         execution_time bigint not null
     );
-    -- `pg_dump --schema-only` keeps the comment, but not the rows. The first release wrote no comment.
+    -- `pg_dump --schema-only` keeps the comment, but not the rows. A stored table may have no comment.
     if to_regclass('fencegate.current_token') is not null and not exists (select from fencegate.migration) then
         dumped := coalesce(substring(obj_description('fencegate.migration'::regclass) from '[0-9]{14}'),
                            '20261225000001');
@@ -1454,7 +1454,8 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 124$$;
+    -- Returns the revision of the installed schema.
+    create or replace function fencegate.revision() returns int language sql stable as $$select 126$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -1824,7 +1825,8 @@ if is_upgrade or to_regclass('fencegate.fences') is null then
 execute $file$
 -- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it,
 -- also if it is not held. `waiting` counts the clients that Postgres keeps in its queue meanwhile.
--- `scheduled_for` is the time of a run that has not been released.
+-- `scheduled_for` is the time of a run that has not been released. A lease from fencegate.take has its ttl
+-- in `lock_ttl`.
 create or replace view fencegate.fences as
     select t.name, t.number, fencegate.is_held(t) as held, t.service, t.label, t.granted_at, t.ttl,
            fencegate.lease_end(t) as expires_at, fencegate.reserved_until(t) as reserved_until, t.lock_ttl,
@@ -1848,7 +1850,7 @@ $file$;
 -- sql/tokens/make_token.sql
 execute $file$
 -- Makes a token: its number, and a secret that depends on the server run, so that no later run can grant the same token again.
--- `src/token.rs` computes the same secret.
+-- `src/types/token.rs` computes the same secret.
 create or replace function fencegate.make_token(number bigint, nonce uuid, server_run text) returns text
     language sql stable parallel safe
     return number || '-' || left(encode(sha256(uuid_send(nonce) || convert_to(server_run, 'UTF8')), 'hex'), 32);
@@ -2546,6 +2548,7 @@ if is_upgrade or to_regclass('fencegate.history') is null then
 execute $file$
 -- Who held each fence, from when to when, and how the lease ended. The present holder is included.
 -- fencegate.record_lease says which leases are left out, and fencegate.prune_history how many are kept.
+-- For an expired lease, `ended_at` is the expiry, and `taken_over_at` is the next holder's acquisition.
 create or replace view fencegate.history as
     select e.fence, e.number, e.service, e.label, e.granted_at, e.ended_at, e.outcome, e.exit_code, e.job,
            e.taken_over_at, e.scheduled_for, e.forced_by, e.force_reason
@@ -2600,6 +2603,9 @@ execute $file$
 --
 -- A job's name must begin with one of `prefixes` or be one of `names`, and must contain `search`. Only 10,000
 -- jobs are examined, because an application may name a job after each order.
+--
+-- Without scheduled times, a run counts only if it has reported a success or an exit code, and the job is not
+-- overdue while it runs. A weekday job is wrongly overdue on its first weekend.
 create or replace function fencegate.jobs(
     prefixes text[] default '{""}', names text[] default '{}', search text default ''
 ) returns table (fence text, state text, last_success_at timestamptz, last_run_at timestamptz,
@@ -2801,6 +2807,10 @@ $file$;
 execute $file$
 -- Returns a job's latest 30 scheduled times, and their outcomes: succeeded, running, failed or missing.
 -- Missing times are inferred from the median interval. src/fence/recent_times/ does the same for SQLite.
+--
+-- That needs three scheduled times, and is only an estimate for a monthly job or across a change of daylight
+-- saving time. A weekday job misses its weekends. The next time is missing once it is an eighth of the
+-- interval late.
 create or replace function fencegate.recent_times(fence text)
     returns table (scheduled_for timestamptz, outcome text)
     language plpgsql stable security definer set search_path = pg_catalog, pg_temp
@@ -2836,6 +2846,8 @@ $file$;
 -- sql/history/record_force_release.sql
 execute $file$
 -- Adds to a lease in the history who has ended it or its reservation by force, and why.
+--
+-- A lease that had expired, or a job whose reservation was ended, keeps its outcome.
 create or replace function fencegate.record_force_release(fence text, number bigint, forced_by text, reason text)
     returns void
     language plpgsql volatile
@@ -2949,7 +2961,8 @@ $file$;
 
 -- sql/history/record_rejections.sql
 execute $file$
--- Stores refused writes that a program or a gateway has gathered: one entry in each array for a fence and a token.
+-- Stores refused writes that a program or a gateway has gathered. Each array has one entry for a fence and
+-- a token.
 -- `relation` and `key` say what one of these writes was meant for.
 create or replace function fencegate.record_rejections(
     source text, client text[], fence text[], reason text[], presented bigint[], current bigint[], age_ms bigint[], count bigint[],
@@ -3390,9 +3403,10 @@ begin
 end;
 $$;
 
--- Ends the run of a job, with or without a scheduled time: releases its lease, writes the history, and returns
--- its verdict. A repeated call returns the same verdict, also after the lease was lost. The first reason that
--- fits applies:
+-- Releases a job's lease, writes the history, and returns the verdict. The job need not have a scheduled
+-- time. A repeated call returns the same verdict, also after the lease was lost, and the same reason until
+-- the job's next run begins. After fencegate.reopen and another run, the verdict can change, too. The first
+-- reason that fits applies:
 --
 --   succeeded  completed         a transaction of the run has committed fencegate.complete
 --   failed     work-failed       the client reports `failed`, or an `exit_code` other than 0
@@ -4126,7 +4140,7 @@ begin
 end;
 $$;
 
--- Acquires several fences, or one: all or none, so that two clients cannot wait for each other. Returns their
+-- Acquires all of the given fences or none. So two clients cannot wait for each other. Returns their
 -- tokens in the same order. While another client holds or has reserved one of them, `tokens` is null: call
 -- again after `pause`, with the same nonce.
 --
@@ -4339,8 +4353,8 @@ $file$;
 
 -- sql/leases/force_release.sql
 execute $file$
--- Ends the lease of a fence without its token, for operators, and the time for which it is reserved. Returns whether there was a lease. The new
--- generation ends acquisitions that are under way.
+-- Ends a lease without its token, and cancels a reservation. It is for operators, and returns whether there
+-- was a lease. The new generation ends acquisitions that are under way.
 --
 -- It also forgets successes for scheduled times in the future, which may have been a mistake. They stay if the
 -- lease is a scheduled run itself: then they were not in the way. Finished jobs stay done: see fencegate.reopen.
@@ -4435,7 +4449,7 @@ $file$;
 -- sql/leases/record_delivery.sql
 execute $file$
 -- Records that a gateway is about to deliver the lease of this nonce, so that no earlier attempt of the same
--- request releases it. Returns false if it is too late for that. See src/gateway/job_delivery.rs.
+-- request releases it. Returns false if it is too late for that. See crates/gateway/src/http/job_delivery.rs.
 create or replace function fencegate.record_delivery(fence text, nonce uuid, attempt uuid) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set enable_seqscan = off
@@ -4522,8 +4536,8 @@ begin
 end;
 $$;
 
--- Releases a fence: after the commit nothing is written under the token any more, not even by a delayed
--- duplicate of an old request. Returns false if the lease was over already.
+-- Releases a lease, or returns false if it was over already. After the commit, nothing is written under the
+-- token any more, not even by a delayed duplicate of an old request.
 --
 -- It also returns false for a broken lease, one that fencegate.renew would refuse: a failover or a restore may
 -- have lost its writes. The fence is free then, and the history has a failure. A run that fencegate.complete
@@ -4625,9 +4639,10 @@ $file$;
 
 -- sql/leases/renew.sql
 execute $file$
--- Renews a lease: it lasts for its ttl from now, or for another one. Also if it had expired, as long as no other client has acquired the fence:
--- expiry only makes it free to take. Returns false if the lease is over: it was released, or another client has the fence. It is over as well
--- after a failover or a restore of the database, because its last writes may be lost and have to be read again.
+-- Renews a lease, or returns false if it is over. The lease then lasts for its ttl from now, or for the one
+-- that you pass. That also works after its expiry, as long as no other client has acquired the fence. A lease
+-- is over if it was released, or if another client has the fence. It is over as well after a failover or a
+-- restore of the database, because its last writes may be lost and have to be read again.
 --
 -- A data folder that was put back from a copy looks like a restart. There expiry ends the leases of then: after a restart, a lease is renewed only
 -- if the server started within ten minutes of its end.
@@ -4684,11 +4699,11 @@ $file$;
 
 -- sql/leases/renew_many.sql
 execute $file$
--- Renews up to 1,000 leases in one commit, each for its own ttl, and returns their places, from 1. The
--- conditions are those of fencegate.renew.
+-- Renews up to 1,000 leases in one commit, and returns the 1-based indexes of the renewed ones. Each lasts
+-- for its own ttl. The conditions are those of fencegate.renew.
 --
--- It waits for no row, so one fence cannot hold up the others. A lease whose place is missing may therefore
--- still live: ask fencegate.renew.
+-- It waits for no row, so one fence cannot hold up the others. A lease whose index is missing may therefore
+-- still be held: call fencegate.renew for it.
 create or replace function fencegate.renew_many(fences text[], tokens text[]) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set plan_cache_mode = force_generic_plan set enable_seqscan = off
@@ -5026,8 +5041,8 @@ begin
 end;
 $$;
 
--- Returns a token to a client that holds a lock of another kind: etcd, ZooKeeper, Redis, ShedLock, Kubernetes. Earlier holders of
--- the fence cannot write any more.
+-- Returns a token to the holder of an external lock. Examples are locks in etcd, ZooKeeper, Redis, ShedLock
+-- and Kubernetes. Earlier holders of the fence cannot write any more.
 --
 -- The simple form is fencegate.take('billing'). Check that you still hold your lock after it, before the first write: the call may have
 -- come late, when the lock had expired.
@@ -5213,8 +5228,8 @@ $file$;
 
 -- sql/protections/broken_protections.sql
 execute $file$
--- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
--- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
+-- Lists tables that have lost their protection. A trigger was dropped, disabled or replaced, or is from an
+-- earlier version, or another has taken the name of the table or its fence column. A renamed table is
 -- listed under its new name. A dropped one is not listed until another one has its name. A view with that
 -- name is listed if it is writable, and reads no protected table.
 --
@@ -5584,7 +5599,7 @@ $file$;
 -- sql/protections/copied_protections.sql
 execute $file$
 -- Lists the tables whose triggers let logical replication pass, with the arguments of their protection. A
--- move to another server leaves them so: see docs/operations.md. Subscribed tables are left out.
+-- move to another server leaves them so: see docs/operations/database.md. Subscribed tables are left out.
 create or replace function fencegate.copied_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
     language sql stable security definer set search_path = pg_catalog, pg_temp
@@ -5944,6 +5959,8 @@ $file$;
 execute $file$
 -- Lets this transaction write to a protected table without a token, and also to its partitions and the tables
 -- that inherit from it. For their owner. It takes no lock on them, and other transactions are still checked.
+-- If a write cascades to another protected table, lift that one, too. The call's row in
+-- fencegate.lifted_protection stays until the owner of the schema deletes it.
 --
 --   begin; select fencegate.lift_protection('invoice', 'undo a double payment'); update invoice ...; commit;
 create or replace function fencegate.lift_protection(target regclass, reason text default null) returns void
@@ -6218,7 +6235,7 @@ begin
         -- Before a row is written, it has no generated value yet.
         if part.relkind = 'p' and by_column and not is_generated
            and 'update' = any (operations) and 'insert' <> all (operations) then
-            -- Until 0.1.14, this trigger had no suffix on the top level.
+            -- A stored trigger of the top level may have no suffix.
             name := 'fencegate_move' || case suffix when '_0' then '' else suffix end;
             condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
             definition := format(template, name, 'before update', relation,
@@ -6504,14 +6521,14 @@ $file$;
 
 -- sql/protections/lost_protections.sql
 execute $file$
--- Lists each table of fencegate.broken_protections once, with the statement that protects it again, and with
--- a warning that says both. `fence` is null if a column names the fence, and in optional mode.
+-- Lists each table of fencegate.broken_protections once, with its remedy. That is the statement that protects
+-- it again, and `warning` says both. `fence` is null if a column names the fence, and in optional mode.
 create or replace function fencegate.lost_protections()
     returns table (protected_table text, fence text, problem text, remedy text, warning text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
 begin atomic
     select r.protected_table, r.fence, r.problem, r.remedy,
-           format('%s is not protected any more: %s. If a migration has caused that, see docs/migrations.md, '
+           format('%s is not protected any more: %s. If a migration has caused that, see docs/guide/migrations.md, '
                   'or the next one may do the same. If it is intended, call fencegate.unprotect(%L). '
                   'Otherwise run as the table''s owner: %s',
                   r.protected_table, r.problem, r.protected_table, r.remedy)
@@ -6971,7 +6988,7 @@ execute $file$
 -- Returns the end of the names of a partitioned table's row triggers. Postgres copies these triggers to each
 -- partition, and refuses to attach a table that has one of their names already. So each table needs its own.
 --
--- A table keeps its suffix after a rename or a restore. Until 0.1.14, that was its level in the partition
+-- A table keeps its suffix after a rename or a restore. A stored suffix may be a level in the partition
 -- tree. A new suffix is a hash of the table's name, so that the same migrations give the same dump.
 create or replace function fencegate.trigger_suffix(relation regclass) returns text
     language plpgsql stable set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
@@ -7561,7 +7578,7 @@ begin
     if cardinality(cells) > 0 then
         return next 'JOBS WHOSE TOKEN HAS NEVER ARRIVED';
         return query select unnest(cells);
-        return next '(tables in optional mode may accept their stale writes: see docs/unchanged-job.md)';
+        return next '(tables in optional mode may accept their stale writes: see docs/guide/unchanged-job.md)';
         return next '';
     end if;
 
@@ -8425,9 +8442,9 @@ $file$;
 
 -- sql/schemas/protect_schema.sql
 execute $file$
--- Protects the definitions in a schema: no table, index, function or type in it is created, changed or dropped without the current token of the
--- fence. So a schema migration that was paused past its lease does not go on beside its successor. The rows of its tables are not protected:
--- see fencegate.protect.
+-- Protects the definitions in a schema. No table, index, function or type in it is created, changed or
+-- dropped without the current token of the fence. So a schema migration that was paused past its lease does
+-- not go on beside its successor. The rows of its tables are not protected: see fencegate.protect.
 --
 -- It uses event triggers, which only a superuser can create, or the administrator of some managed databases.
 create or replace function fencegate.protect_schema(target regnamespace, fence text) returns void
@@ -8773,7 +8790,7 @@ $file$;
 
 -- sql/tables/admitted_value.sql
 execute $file$
--- Only for the triggers of 0.2.0, until fencegate.renew_protections has replaced them.
+-- Only for outdated triggers, until fencegate.renew_protections has replaced them.
 create or replace function fencegate.admitted_value(
     relation regclass, trigger text, fence_column text, prefix text
 ) returns text
@@ -8891,6 +8908,9 @@ execute $file$
 -- Checks, for a write to a protected table, that this transaction has the current token of the fence: from fencegate.enter, or from the
 -- connection's own setting, PGOPTIONS='-c fencegate.token=...'. It trusts neither, and asks fencegate.admits again for each statement, which
 -- is cheap: a savepoint that is rolled back gives the token's lock up.
+--
+-- `reset all` removes a token that fencegate.enter has set. So a write behind it in the same SQL string is
+-- refused, and has to be sent separately.
 create or replace function fencegate.check_write(fence text, relation oid, is_report boolean) returns void
     language plpgsql volatile
 as $$
@@ -8995,7 +9015,7 @@ $file$;
 
 -- sql/tables/has_unchecked_token.sql
 execute $file$
--- Only for the triggers of 0.1.14 in optional mode, until fencegate.renew_protections has replaced them.
+-- Only for outdated triggers in optional mode, until fencegate.renew_protections has replaced them.
 -- Returns whether fencegate.admit_tokens has yet to admit a token of this transaction.
 create or replace function fencegate.has_unchecked_token() returns boolean
     language plpgsql volatile
@@ -9314,9 +9334,9 @@ $file$;
 
 -- sql/tokens/enter.sql
 execute $file$
--- Lets this transaction write under the fence. Returns true, or raises an error: until the commit no newer holder can write, or even
--- acquire the fence. Pass the token as a bind parameter, because a literal ends up in logs. Of several tokens, separated by spaces, it takes
--- the fence's own.
+-- Lets this transaction write under the fence, or raises an error. Until the commit, no newer holder can
+-- write, or even acquire the fence. It returns true. Pass the token as a bind parameter, because a literal
+-- ends up in logs. Of several tokens, separated by spaces, it takes the fence's own.
 --
 --   begin; select fencegate.enter('billing', $1); update invoice set paid = true where id = 7; commit;
 --   update invoice set paid = true where id = 7 and fencegate.enter('billing', $1);
@@ -9353,13 +9373,19 @@ $file$;
 
 -- sql/tokens/enter_session.sql
 execute $file$
--- Lets this session write under the fence until fencegate.leave_session, for a statement that spans
+-- Lets this session write under the fence until fencegate.leave_session. It is for a statement that spans
 -- transactions: a procedure that commits, `create index concurrently`. Returns true, or raises an error as
 -- fencegate.enter does. Until then, the next holder disconnects the session even if it is idle, or has run
 -- `discard all`.
 --
--- Call both outside a transaction block. Behind a pooler in transaction mode they guard nothing, and the next
--- client of the connection would write with the token.
+-- Call both outside a transaction block. If the call's transaction is read-only or is rolled back, later
+-- commands can undo its effect:
+--   - After enter_session, `discard all` or pg_advisory_unlock_all() keeps a takeover from disconnecting
+--     the session.
+--   - After leave_session and then `discard all` or `vacuum`, a takeover may still disconnect the session.
+--
+-- Behind a pooler in transaction mode they guard nothing, and the next client of the connection would write
+-- with the token.
 create or replace function fencegate.enter_session(fence text, token text) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
@@ -9410,7 +9436,7 @@ $file$;
 -- sql/tokens/is_fence_name.sql
 execute $file$
 -- Returns whether a text can be the name of a fence: 1 to 200 bytes without slashes and control characters, and not `.` or `..`.
--- `src/name.rs` has the same rule.
+-- `src/types/name.rs` has the same rule.
 create or replace function fencegate.is_fence_name(name text) returns boolean
     language sql stable parallel safe
     return name is not null and octet_length(name) between 1 and 200
@@ -9423,8 +9449,8 @@ $file$;
 
 -- sql/tokens/is_guarded.sql
 execute $file$
--- Returns whether this transaction writes under the fence: it has called fencegate.enter, and no newer holder can write until it ends. False
--- after an `enter` with autocommit, whose transaction is over.
+-- Returns whether this transaction writes under the fence. If so, it has called fencegate.enter, and no newer
+-- holder can write until it ends. False after an `enter` with autocommit, whose transaction is over.
 create or replace function fencegate.is_guarded(fence text) returns boolean
     language sql volatile security definer set search_path = pg_catalog, pg_temp
     return exists (
@@ -9452,7 +9478,8 @@ $file$;
 -- sql/tokens/is_token.sql
 execute $file$
 -- Returns whether a text has the form of a token: a number from 1 to 2^63 - 1 without leading zeros, a hyphen, 32 lower-case hexadecimal
--- digits. `src/token.rs` has the same rule. It uses no regular expression: one with counted repetitions takes 100 microseconds.
+-- digits. `src/types/token.rs` has the same rule. It uses no regular expression: one with counted repetitions
+-- takes 100 microseconds.
 create or replace function fencegate.is_token(token text) returns boolean
     language sql immutable parallel safe
     return coalesce(
@@ -9559,12 +9586,12 @@ begin
         if fencegate.is_token(tokens) then
             cause := format('token %s is stale, or from another database', number);
             advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
-                      'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
+                      'inherited the token in PGOPTIONS: see docs/guide/unchanged-job.md.';
         -- The session has only fencegate.login_hashes.
         elsif tokens = '' then
             cause := 'the token of `fencegate run` is stale, or from another database';
             advice := 'Start the job again. If you hold no lock, this process may have inherited the '
-                      'token in PGAPPNAME: see docs/unchanged-job.md.';
+                      'token in PGAPPNAME: see docs/guide/unchanged-job.md.';
         else
             cause := 'the setting fencegate.token is not a valid token';
             advice := 'Pass the token exactly as it was granted.';
@@ -9573,7 +9600,7 @@ begin
         code := 'ZF003';
         cause := 'this transaction has no token, and its setting fencegate.token requires one';
         advice := 'Write under your client''s lock, or start the program with `fencegate run`. If you have, '
-                  'a driver or a pooler may have dropped PGOPTIONS: see docs/troubleshooting.md.';
+                  'a driver or a pooler may have dropped PGOPTIONS: see docs/operations/troubleshooting.md.';
     when 'not-renewed' then
         code := 'ZF002';
         cause := format('fence "%s": the database server was restarted, or `vacuum full` ran, and the lease of token %s has not been renewed since',
@@ -9590,7 +9617,7 @@ begin
             || case when relation is null then '' else
                 'To change rows in a migration or a test, call fencegate.lift_protection for the table '
                 'in the same transaction. ' end
-            || 'For other causes, see docs/troubleshooting.md.';
+            || 'For other causes, see docs/operations/troubleshooting.md.';
     when 'no-fence' then
         code := 'ZF003';
         cause := case when fence is null then 'the row names no fence'
@@ -9715,7 +9742,8 @@ $file$;
 
 -- sql/tokens/try_enter.sql
 execute $file$
--- Like fencegate.enter, but returns false if the token may not write: for programs that then ask fencegate.refusal for the reason.
+-- Like fencegate.enter, but returns false if the token may not write. The caller must check the result, and
+-- be in a transaction block. fencegate.refusal returns the reason.
 create or replace function fencegate.try_enter(fence text, token text) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -9903,6 +9931,7 @@ end $$;
 
 -- Waits for a fence, for scripts that have nothing but SQL. Returns its token, or null if another client still holds it after `timeout`.
 -- A null timeout waits for as long as it takes.
+-- It takes no nonce, so a retry waits for any lease that the first call has acquired.
 -- It holds no lock between its attempts, and no snapshot for longer than a pause, so vacuum goes on.
 --
 --   call fencegate.wait('billing', '5 min');
@@ -9993,6 +10022,9 @@ execute $file$
 -- So nothing is sent where it could cost the release. Transactions that notify commit one at a time, and each
 -- waits for the disk and for synchronous standbys: only one release at a time may notify. And a commit fails
 -- if the server's queue of notifications is full.
+--
+-- A session that runs `listen` and stays in a transaction fills that queue, and nothing is sent once it is
+-- half full. The application's own notifications can still delay a release.
 create or replace function fencegate.wake_next(fence text) returns void
     language plpgsql volatile
 as $$
@@ -10552,7 +10584,7 @@ select noted.key, noted.value, n.oid
   left join pg_namespace n on n.nspname = noted.key
 on conflict do nothing;
 
--- Earlier releases wrote no such comment, and `pg_dump --schema` leaves out event triggers.
+-- A stored schema may have no such comment, and `pg_dump --schema` leaves out event triggers.
 do $$
 begin
     if exists (select from fencegate.protected_schema)
@@ -10567,7 +10599,7 @@ $file$;
 
 -- sql/install/unquote_schema_names.sql
 execute $file$
--- Up to 0.1.8, protect_schema stored a name that needs quotes with its quotes, so no check found the row.
+-- A stored name of a protected schema may include its quotes. No check would find that row.
 with quoted as (
     delete from fencegate.protected_schema p using pg_namespace n
      where p.name = quote_ident(n.nspname)::name

@@ -112,7 +112,7 @@ pub const SPAN_TARGET: &str = "fencegate::traces";
 
 /// The pages with code in Rust are compiled with the documentation's examples.
 #[cfg(all(doctest, feature = "postgres-base"))]
-#[doc = include_str!("../docs/rust.md")]
+#[doc = include_str!("../docs/clients/rust.md")]
 struct RustPage;
 
 #[cfg(all(doctest, feature = "postgres-base"))]
@@ -120,19 +120,19 @@ struct RustPage;
 struct Readme;
 
 #[cfg(all(doctest, feature = "postgres-base"))]
-#[doc = include_str!("../docs/scheduled-jobs.md")]
+#[doc = include_str!("../docs/guide/scheduled-jobs.md")]
 struct ScheduledJobsPage;
 
 #[cfg(all(doctest, feature = "postgres-base"))]
-#[doc = include_str!("../docs/leader-election.md")]
+#[doc = include_str!("../docs/guide/leader-election.md")]
 struct LeaderElectionPage;
 
 #[cfg(all(doctest, feature = "postgres-base"))]
-#[doc = include_str!("../docs/external-locks.md")]
+#[doc = include_str!("../docs/guide/external-locks.md")]
 struct ExternalLocksPage;
 
 #[cfg(all(doctest, feature = "postgres-base", feature = "axum"))]
-#[doc = include_str!("../docs/passing-a-token.md")]
+#[doc = include_str!("../docs/guide/passing-a-token.md")]
 struct PassingATokenPage;
 
 /// The compiler limits the depth of nested futures to 128, and ours count towards that limit in the

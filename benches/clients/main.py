@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Speed and scale of the clients and of `fencegate run`, on private servers.
 
-`make bench-clients` runs it. ROUNDS, SECONDS and ROWS are as for `make bench`, and docs/benchmarks.md
-explains the rows.
+`make bench-clients` runs it. ROUNDS, SECONDS and ROWS are as for `make bench`, and
+docs/reference/benchmarks.md explains the rows.
 """
 
 import os

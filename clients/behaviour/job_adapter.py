@@ -1,7 +1,7 @@
 """The CLI and the HTTP API for run.py. They have only the command `once_for`, as outcomes.txt uses it.
 
 job_adapter.py cli     runs each job with `fencegate run`
-job_adapter.py http    sends the requests of docs/scheduled-jobs.md to the gateway at GATEWAY_URL
+job_adapter.py http    sends the requests of docs/guide/scheduled-jobs.md to the gateway at GATEWAY_URL
 """
 
 import json

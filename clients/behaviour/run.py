@@ -85,7 +85,7 @@ takes it from POOL_SIZE, if that is set. Times are in milliseconds.
                                fails:  ends with the error of a refused connection, which it has made itself
                                wraps:  as `writes`, but ends with an error of its own, which hides the cause
                                returns: returns once the file GO_FILE exists
-    resign                   shuts `lead` down as docs/leader-election.md does, and waits for that: `ended`.
+    resign                   shuts `lead` down as the manual does, and waits for that: `ended`.
                              The work lets the language's error for a cancellation pass
     work                     tells whether that work is `running` or has `stopped`, or `lead` has `ended`
 

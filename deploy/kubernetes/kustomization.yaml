@@ -1,5 +1,6 @@
 # Two gateways without TLS, and the job that migrates their database. deploy/production adds TLS and a served
-# table: see docs/production.md. To do without them, write a clients file as in docs/security.md, and run:
+# table: see docs/operations/production.md. To do without them, write a clients file as in
+# docs/operations/security.md, and run:
 #
 #     kubectl create secret generic fencegate \
 #         --from-literal=store=postgres://fencegate_gateway:...@db/app --from-literal=locks=etcd://etcd:2379 \

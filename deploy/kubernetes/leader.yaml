@@ -1,5 +1,5 @@
 # Leader election for a program of yours: two pods start, and only the holder of the lease runs the program.
-# Replace the image, which must contain your program and `fencegate` (see docs/install.md), and
+# Replace the image, which must contain your program and `fencegate` (see docs/guide/install.md), and
 # create the Secret:
 #
 #     kubectl create secret generic scheduler --from-literal=store=postgres://scheduler:...@db/app

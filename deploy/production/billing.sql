@@ -1,4 +1,5 @@
--- The billing job of docs/production.md. The application's role runs this file, after `fencegate migrate`.
+-- The billing job of docs/operations/production.md. The application's role runs this file, after
+-- `fencegate migrate`.
 
 -- These stand for the tables that your web application already has. fencegate needs no new column in them.
 create table subscription (

@@ -1,5 +1,5 @@
 # The gateways of deploy/kubernetes, with the settings, the clients and the TLS of this folder.
-# docs/production.md creates the Secrets `fencegate` and `fencegate-tls`.
+# docs/operations/production.md creates the Secrets `fencegate` and `fencegate-tls`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../kubernetes]

@@ -1,4 +1,5 @@
--- The roles of docs/production.md. An administrator runs this file once, in the application's database.
+-- The roles of docs/operations/production.md. An administrator runs this file once, in the application's
+-- database.
 --
 -- Privileges and objects belong to roles that cannot log in. Each login assumes one of these roles, so you
 -- can replace a login without moving anything. `role session_user` is for administrators that are not

@@ -1,5 +1,5 @@
--- A table of docs/production.md that only workers write. billing.sql has tables with other writers, too.
--- The application's role runs this file, after `fencegate migrate`.
+-- A table of docs/operations/production.md that only workers write. billing.sql has tables with other
+-- writers, too. The application's role runs this file, after `fencegate migrate`.
 create table payment (
     tenant    text not null,
     reference text not null,

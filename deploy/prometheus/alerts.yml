@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/gateway.md tells what to do about each alert.
+# Alert rules for Prometheus. docs/operations/gateway.md tells what to do about each alert.
 # The rules expect that Prometheus scrapes the gateways at least once a minute, as the job `fencegate`.
 groups:
   - name: fencegate

@@ -1,5 +1,5 @@
 # The same for Kubernetes, which may start two Jobs for one time. The image has the job and `fencegate`:
-# see docs/install.md#the-cli-in-your-image.
+# see docs/guide/install.md#the-cli-in-your-image.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

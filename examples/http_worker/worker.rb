@@ -1,5 +1,5 @@
 # A billing worker that needs only HTTP. Run as many copies as you like: each invoice is paid once.
-# The class Lease follows docs/writing-a-client.md, so the worker survives a restart of the gateway. It leaves
+# The class Lease follows docs/clients/http.md, so the worker survives a restart of the gateway. It leaves
 # out the cleanup after a cancelled wait, because its lease expires within seconds.
 #
 #   psql "$DATABASE_URL" -f schema.sql

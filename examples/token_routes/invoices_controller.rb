@@ -1,4 +1,4 @@
-# A Rails controller that writes under its caller's token: see docs/passing-a-token.md.
+# A Rails controller that writes under its caller's token: see docs/guide/passing-a-token.md.
 class InvoicesController < ActionController::API
   REFUSALS = { "ZF001" => 412, "ZF002" => 409, "ZF004" => 400 }.freeze
   around_action :enter_fence

@@ -1,5 +1,5 @@
 <?php
-// A route in PHP 8 that writes under its caller's token: see docs/passing-a-token.md.
+// A route in PHP 8 that writes under its caller's token: see docs/guide/passing-a-token.md.
 $db = new PDO(getenv("DATABASE_DSN"));
 try {
     $db->beginTransaction();

@@ -44,7 +44,7 @@ begin
     if sign is not null then
         raise exception 'the schema fencegate is a mix of two versions, which `pg_restore --clean` of an '
                         'older backup leaves: %. Restore the backup into an empty database, and migrate '
-                        'that. If you cannot, see docs/operations.md#restore', sign;
+                        'that. If you cannot, see docs/operations/database.md#restore', sign;
     end if;
 end;
 $$;

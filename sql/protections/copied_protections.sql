@@ -1,5 +1,5 @@
 -- Lists the tables whose triggers let logical replication pass, with the arguments of their protection. A
--- move to another server leaves them so: see docs/operations.md. Subscribed tables are left out.
+-- move to another server leaves them so: see docs/operations/database.md. Subscribed tables are left out.
 create or replace function fencegate.copied_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
     language sql stable security definer set search_path = pg_catalog, pg_temp

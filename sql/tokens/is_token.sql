@@ -1,5 +1,6 @@
 -- Returns whether a text has the form of a token: a number from 1 to 2^63 - 1 without leading zeros, a hyphen, 32 lower-case hexadecimal
--- digits. `src/types/token.rs` has the same rule. It uses no regular expression: one with counted repetitions takes 100 microseconds.
+-- digits. `src/types/token.rs` has the same rule. It uses no regular expression: one with counted repetitions
+-- takes 100 microseconds.
 create or replace function fencegate.is_token(token text) returns boolean
     language sql immutable parallel safe
     return coalesce(

@@ -41,12 +41,12 @@ begin
         if fencegate.is_token(tokens) then
             cause := format('token %s is stale, or from another database', number);
             advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
-                      'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
+                      'inherited the token in PGOPTIONS: see docs/guide/unchanged-job.md.';
         -- The session has only fencegate.login_hashes.
         elsif tokens = '' then
             cause := 'the token of `fencegate run` is stale, or from another database';
             advice := 'Start the job again. If you hold no lock, this process may have inherited the '
-                      'token in PGAPPNAME: see docs/unchanged-job.md.';
+                      'token in PGAPPNAME: see docs/guide/unchanged-job.md.';
         else
             cause := 'the setting fencegate.token is not a valid token';
             advice := 'Pass the token exactly as it was granted.';
@@ -55,7 +55,7 @@ begin
         code := 'ZF003';
         cause := 'this transaction has no token, and its setting fencegate.token requires one';
         advice := 'Write under your client''s lock, or start the program with `fencegate run`. If you have, '
-                  'a driver or a pooler may have dropped PGOPTIONS: see docs/troubleshooting.md.';
+                  'a driver or a pooler may have dropped PGOPTIONS: see docs/operations/troubleshooting.md.';
     when 'not-renewed' then
         code := 'ZF002';
         cause := format('fence "%s": the database server was restarted, or `vacuum full` ran, and the lease of token %s has not been renewed since',
@@ -72,7 +72,7 @@ begin
             || case when relation is null then '' else
                 'To change rows in a migration or a test, call fencegate.lift_protection for the table '
                 'in the same transaction. ' end
-            || 'For other causes, see docs/troubleshooting.md.';
+            || 'For other causes, see docs/operations/troubleshooting.md.';
     when 'no-fence' then
         code := 'ZF003';
         cause := case when fence is null then 'the row names no fence'

@@ -93,7 +93,7 @@ sqlstates! {
     /// A `raise` that names no code.
     RaiseException = "P0001",
 
-    // fencegate's own codes: see docs/sql.md.
+    // fencegate's own codes: see docs/clients/sql.md.
     TokenStale = "ZF001",
     TokenNotRenewed = "ZF002",
     MalformedTokenOrName = "ZF004",

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/production.md in one shell, on private servers in place of those on the page.
+"""Runs the commands of docs/operations/production.md in one shell, on private servers.
 
 python3 tests/deployment/production_page.py etcd      # or zookeeper
 """
@@ -16,7 +16,7 @@ from urllib.request import urlopen
 from testbed.production import SHIPPED, replace, start_empty_database
 from testbed.servers import ROOT, Servers, fencegate, program
 
-PAGE = (ROOT / "docs/production.md").read_text()
+PAGE = (ROOT / "docs/operations/production.md").read_text()
 # For all commands together. They need over ten seconds of processor time, which a busy machine stretches.
 PAGE_TIMEOUT = 600
 # The heading of each lock service, and its address on the page.
@@ -27,7 +27,7 @@ MAIN_USER = """
     grant pg_monitor, pg_signal_backend to main with admin option;
     alter database app owner to main;
     alter schema public owner to main"""
-# The backup of docs/operations.md.
+# The backup of docs/operations/database.md.
 BACKUP = 'pg_dump "$ADMIN_URL" > backup.sql'
 # What psql prints for the web application's writes, after the billing job has run.
 WRITES_WITHOUT_A_LOCK = {
@@ -145,4 +145,4 @@ if __name__ == "__main__":
     with Servers() as started:
         test(started, sys.argv[1])
     compare_proxies()
-    print(f"{sys.argv[1]}: docs/production.md passed")
+    print(f"{sys.argv[1]}: docs/operations/production.md passed")

@@ -2,7 +2,7 @@
 
     python3 tests/deployment/restarts.py etcd      # or zookeeper
 
-The servers are those of docs/production.md, with a shorter drain notice.
+The servers are those of docs/operations/production.md, with a shorter drain notice.
 
 ZooKeeper has its default settings, so it shortens the workers' TTL of ten minutes to 40 seconds.
 

@@ -90,7 +90,8 @@ def memory_limit_holds_with_all_connections(setup: Setup) -> None:
 
 def stated(page: str, pattern: str) -> int:
     """Returns the number that a page of the manual has at the pattern's group."""
-    [number] = re.findall(pattern, " ".join((ROOT / f"docs/{page}.md").read_text().split()))
+    [file] = ROOT.glob(f"docs/*/{page}.md")
+    [number] = re.findall(pattern, " ".join(file.read_text().split()))
     return int(number)
 
 
@@ -103,7 +104,7 @@ def memory_in_the_manual_adds_up() -> None:
     assert connection_kib == stated("configuration", r"Each needs up to (\d+) KiB")
     waiter_kib = stated("gateway", r"shares its connection with other requests \| (\d+) KiB")
     process_mib = stated("gateway", r"the process \| (\d+) MiB")
-    assert "five times `--max-bodies`" in (ROOT / "docs/gateway.md").read_text()
+    assert "five times `--max-bodies`" in (ROOT / "docs/operations/gateway.md").read_text()
 
     def total_mib(sharing_waiters: int) -> int:
         clients_kib = connections * connection_kib + sharing_waiters * waiter_kib

@@ -1,4 +1,4 @@
-"""Generates clients as docs/http.md says, and uses them: `tests/run/generated-clients`.
+"""Generates clients as docs/clients/http.md says, and uses them: `tests/run/generated-clients`.
 
 Java, Go and Python send requests to a gateway on etcd. TypeScript is type-checked, and Ruby is loaded. The
 programs in this folder compile only beside a generated client, so their linters run here, too.
@@ -21,7 +21,7 @@ import psycopg
 from servers import ROOT, Servers
 
 HERE = Path(__file__).resolve().parent
-PAGE = (ROOT / "docs/http.md").read_text().split("\n## Generate a client\n")[1].split("\n## ")[0]
+PAGE = (ROOT / "docs/clients/http.md").read_text().split("\n## Generate a client\n")[1].split("\n## ")[0]
 PAGE_URL = "http://127.0.0.1:7411"
 SERVED = [
     "--table=invoice:fence=billing,item:fence-column=worker,line:fence=lines",

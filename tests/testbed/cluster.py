@@ -42,7 +42,7 @@ class Cluster(Production):
             self.folder / "standby": self.standby_port,
             self.folder / "standby-2": self.servers.standby(admin, "standby-2"),
         }
-        page = (ROOT / "docs/production.md").read_text()
+        page = (ROOT / "docs/operations/production.md").read_text()
         [setting] = re.findall(r"synchronous_standby_names = '.*?'", page)
         for data in self.databases:
             self.configure(data, setting)

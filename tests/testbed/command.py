@@ -24,8 +24,8 @@ With --secure:
     GATEWAY_API_KEY     the key that both gateways demand, which has every right
     GATEWAY_CA          the file of the authority that signed their certificate
 
-With --locks and --production, the servers are those of docs/production.md. Both URLs of gateways lead to
-the proxy, the key lacks the right `admin`, and there is one more variable:
+With --locks and --production, the servers are those of docs/operations/production.md. Both URLs of
+gateways lead to the proxy, the key lacks the right `admin`, and there is one more variable:
 
     APP_DATABASE_URL    the login of the role that owns the tables. PGBOUNCER_URL has this login, too
 
@@ -65,7 +65,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--locks", choices=["etcd", "zookeeper"], help="start it, and two gateways")
     parser.add_argument("--secure", action="store_true", help="the gateways demand TLS and an API key")
-    parser.add_argument("--production", action="store_true", help="start the setup of docs/production.md")
+    parser.add_argument("--production", action="store_true", help="start the production setup")
     parser.add_argument("--tables", action="store_true", help="the gateways serve what served.sql creates")
     parser.add_argument("--schema", type=Path, default=ROOT / "sql/schema.sql", help="the script to install")
     parser.add_argument("--on-disk", action="store_true", help="keep no data in memory: for measurements")

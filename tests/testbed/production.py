@@ -1,4 +1,4 @@
-"""The setup of docs/production.md, started from the files in deploy/production.
+"""The setup of docs/operations/production.md, started from the files in deploy/production.
 
 Addresses are on loopback, and the worker's key is valid for fences of any name. billing.sql is left out,
 because the tests have their own table `invoice`. Everything else is as shipped, and the servers have their

@@ -241,7 +241,7 @@ class Servers(ExitStack):
         return {"REDIS_URL": f"redis://127.0.0.1:{port}"}
 
     def etcd(self, *, is_quick: bool = True, members: int = 1) -> Variables:
-        """A quick etcd grants a TTL of one second. The other one is as docs/production.md starts it."""
+        """A quick etcd grants a TTL of one second. The other one is as the production setup starts it."""
         if is_quick:
             flags = ["--heartbeat-interval=50", "--election-timeout=500"]
         else:

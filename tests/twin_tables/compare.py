@@ -4,9 +4,9 @@
 Both must end with the same rows, the same SQLSTATE, and the same number of runs of each trigger. The
 upserts of keys.py have a second judge: the same rows, sent to a third table one at a time.
 
-The servers are those of docs/production.md, with a login and a gateway for each isolation level. An argument
-names another database with fencegate's schema, such as one with Citus. SEEDS=100 tries more pairs of tables,
-and FENCEGATE_SEED=7 repeats one.
+The servers are those of the production setup, with a login and a gateway for each isolation level. An
+argument names another database with fencegate's schema, such as one with Citus. SEEDS=100 tries more pairs of
+tables, and FENCEGATE_SEED=7 repeats one.
 """
 
 import json

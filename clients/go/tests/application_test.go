@@ -12,7 +12,7 @@ import (
 	"fencegate.invalid/fencegate"
 )
 
-// TestStaleJobPaysNothing is the recipe of docs/testing.md.
+// TestStaleJobPaysNothing is the recipe of docs/guide/testing.md.
 func TestStaleJobPaysNothing(t *testing.T) {
 	ctx, connector := context.Background(), testDatabase()
 	locks := fencegate.New(connector)

@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/testing.md, each in a small project with an empty database."""
+"""Runs the recipes of docs/guide/testing.md, each in a small project with an empty database."""
 
 import os
 import re
@@ -11,7 +11,7 @@ from conftest import URL
 from support import ROOT, new_database
 
 CONFTEST, PYTEST_TESTS, SETTINGS, DJANGO_TESTS = re.findall(
-    r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.DOTALL
+    r"```python\n(.*?)```", (ROOT / "docs/guide/testing.md").read_text(), re.DOTALL
 )
 SQLALCHEMY_SHOP = """
 import os, fencegate, sqlalchemy

@@ -54,12 +54,12 @@ def run(code, **names):
     return names
 
 
-PAGE = blocks("docs/python.md")
-JOBS = blocks("docs/scheduled-jobs.md")
+PAGE = blocks("docs/clients/python.md")
+JOBS = blocks("docs/guide/scheduled-jobs.md")
 SCHEDULERS_PAGE = "examples/schedulers/README.md"
 SCHEDULERS = blocks(SCHEDULERS_PAGE)
-ROUTES = blocks("docs/passing-a-token.md")
-FASTAPI = blocks("docs/fastapi.md")
+ROUTES = blocks("docs/guide/passing-a-token.md")
+FASTAPI = blocks("docs/clients/fastapi.md")
 TOKEN_ROUTE = FASTAPI["A route that requires its caller's token"]
 MODELS = {
     "SQLAlchemy": test_sqlalchemy.Invoice,
@@ -119,7 +119,7 @@ def test_remaining_tasks_of_a_failed_block_are_refused(sql: Sql, unpaid: None) -
 def test_semaphore(sql):
     sql("update invoice set paid = false")
     locks = fencegate.Client(test_django.connection)
-    names = run(blocks("docs/leader-election.md")["Semaphores"], Invoice=test_django.Invoice, locks=locks)
+    names = run(blocks("docs/guide/leader-election.md")["Semaphores"], Invoice=test_django.Invoice, locks=locks)
     assert names["lease"].name == "export.slot-1"
     assert sql("select paid from invoice where id = 7")
 
@@ -132,7 +132,7 @@ def test_share(sql: Sql) -> None:
         if len(billed) == 2:
             stop.set()
 
-    recipe = blocks("docs/leader-election.md")["Share fences among workers"]
+    recipe = blocks("docs/guide/leader-election.md")["Share fences among workers"]
     run(recipe, locks=fencegate.Client(URL), bill_next_invoice=bill_next_invoice, stop=stop)
     assert billed == {"tenant:7", "tenant:8"}
 
@@ -251,7 +251,7 @@ def test_leader_that_starts_a_scheduler(sql) -> None:
         def lead(self, name, work, **options):
             return fencegate.Client(ENGINE).lead(name, lambda lease: seen or work(lease), ttl=1, **options)
 
-    run(blocks("docs/leader-election.md")["A leader that starts APScheduler"], locks=FirstTerm(), bill=bill)
+    run(blocks("docs/guide/leader-election.md")["A leader that starts APScheduler"], locks=FirstTerm(), bill=bill)
     assert set(seen) == {"scheduler"}
 
 
@@ -311,7 +311,7 @@ def test_first_worker_bills_once_and_only_with_its_lease(fence: str, sql: Sql, u
 
 
 def test_every_name_is_on_the_page():
-    table = (ROOT / "docs/python.md").read_text()
+    table = (ROOT / "docs/clients/python.md").read_text()
     for name in fencegate.__all__:
         assert f"`{name}" in table, name
         for member in vars(getattr(fencegate, name)):

@@ -17,7 +17,7 @@ npx fencegate history FENCE [--limit 20]    shows who held a fence, and how each
 npx fencegate history FENCE --expect 25h    exits with 1 if no run has succeeded in that time
 
 The database is DATABASE_URL, or --store postgres://USER@HOST/DATABASE.
-Other commands, such as run and protect, need the program fencegate: see docs/install.md.`
+Other commands, such as run and protect, need the program fencegate: see docs/guide/install.md.`
 
 /** The exit status for a command line that this file does not know. */
 const WRONG_COMMAND_LINE = 2

@@ -1,4 +1,4 @@
-/** Runs the recipe of docs/testing.md, and the worker of docs/node.md, as programs. */
+/** Runs the recipe of docs/guide/testing.md, and the worker of docs/clients/node.md, as programs. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
@@ -22,7 +22,7 @@ export const bill = (day, charge) =>
 `
 
 test('the recipe for the tests of an application', async (t) => {
-  const page = await readFile(new URL('../../../../docs/testing.md', import.meta.url), 'utf8')
+  const page = await readFile(new URL('../../../../docs/guide/testing.md', import.meta.url), 'utf8')
   const recipe = /```js\n(.*?)```/s.exec(page)?.[1] ?? assert.fail('the page has no recipe')
   // Here the project finds the packages of these tests.
   const cwd = await mkdtemp(fileURLToPath(new URL('shop-', import.meta.url)))
@@ -39,7 +39,7 @@ test('the recipe for the tests of an application', async (t) => {
 })
 
 test('the first worker of the manual bills once, and only with its lease', async () => {
-  const page = await readFile(new URL('../../../../docs/node.md', import.meta.url), 'utf8')
+  const page = await readFile(new URL('../../../../docs/clients/node.md', import.meta.url), 'utf8')
   const name = fence()
   const worker = (/```js\n(.*?)```/s.exec(page)?.[1] ?? assert.fail('the page has no worker'))
     .replace("'billing'", `'${name}'`)

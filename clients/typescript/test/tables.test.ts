@@ -84,7 +84,7 @@ async function startFaultyProxy(t: TestContext, ...faults: Fault[]) {
 for (const example of [0, 1]) {
   test(`example ${example + 1} of the manual`, async () => {
     await sql('insert into invoice (id) values (7)')
-    const page = await readFile(new URL('../../../../docs/rows.md', import.meta.url), 'utf8')
+    const page = await readFile(new URL('../../../../docs/clients/rows.md', import.meta.url), 'utf8')
     const code = [...page.matchAll(/```ts\n(.*?)```/gs)][example]?.[1]
     await runInNewContext(`(async () => {${code}})()`, { Client, url: servers.GATEWAY_URL })
     assert.equal(await sql('select paid from invoice'), true)

@@ -161,7 +161,7 @@ async fn privilege_advice(url: &str, settings: &Settings) -> String {
     } else if settings.matches.subcommand_name() == Some("serve") {
         format!(
             "a gateway must connect as {owner}, who owns the schema fencegate, or as a member of that role. \
-             A member of a superuser can become one, so docs/production.md has safer roles. To give {role} \
+             A member of a superuser can become one, so docs/operations/production.md has safer roles. To give {role} \
              all privileges of {owner}, run: grant {owner} to {role}"
         )
     } else if may_use_schema || settings.needs_schema_owner() {

@@ -39,7 +39,7 @@ pub enum ExitStatus {
 }
 
 /// Each exit status with its meaning, in plain text. `fencegate help exit-status` prints them, and a test
-/// generates the table in docs/commands.md from that output.
+/// generates the table in docs/reference/commands.md from that output.
 pub const MEANINGS: [(u8, &str); 14] = [
     (0, "success"),
     (

@@ -159,7 +159,7 @@ fn environment() -> String {
 }
 
 /// Adds the variables of all commands except `serve` and `config`, whose settings are in
-/// docs/configuration.md.
+/// docs/reference/configuration.md.
 fn add_variables(command: &Command, rows: &mut Vec<[String; 2]>) {
     for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
         if let (Some(variable), Some(flag)) = (arg.get_env(), arg.get_long()) {

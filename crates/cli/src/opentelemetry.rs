@@ -1,8 +1,8 @@
 //! Traces of the gateway, exported over OTLP (HTTP, protobuf).
 //!
-//! `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` enables them. docs/metrics.md lists
-//! the other variables that apply. Those for compression, the protocol, certificates and propagators are
-//! ignored.
+//! `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` enables them.
+//! docs/reference/metrics.md lists the other variables that apply. Those for compression, the protocol,
+//! certificates and propagators are ignored.
 //!
 //! Requests never wait for the collector. The spans of a failed export are lost, and those that do not fit
 //! into the queue are dropped without a warning.

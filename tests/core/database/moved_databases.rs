@@ -1,4 +1,4 @@
-//! docs/database.md: databases with protected tables move to another server.
+//! docs/operations/database.md: databases with protected tables move to another server.
 
 use sqlx::PgPool;
 use testkit::{
@@ -10,7 +10,7 @@ use fencegate::internal::database::schema::migrate;
 
 /// The statement on the page, for the new server before the copy.
 fn before_copy() -> &'static str {
-    let page = include_str!("../../../docs/database.md");
+    let page = include_str!("../../../docs/operations/database.md");
     let section = page.split("## Move to another server").nth(1).unwrap();
     section
         .split("```sql\n")

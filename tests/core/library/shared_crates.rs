@@ -1,5 +1,5 @@
 //! Cargo enables a crate's features for the whole program. Adding fencegate with the features that
-//! docs/rust.md recommends must not choose anything for the program's own use of the same crates.
+//! docs/clients/rust.md recommends must not choose anything for the program's own use of the same crates.
 
 use std::{collections::BTreeSet, fs, process::Command};
 

@@ -74,7 +74,7 @@ async fn migrate_warns_every_role_and_protects_nothing() {
         let warnings = log
             .lines()
             .filter(|line| line.contains("WARN") && line.contains(remedy))
-            .filter(|line| line.contains("docs/migrations.md"));
+            .filter(|line| line.contains("docs/guide/migrations.md"));
         assert_eq!(warnings.count(), 1, "{url}: {log}");
     }
     table.session.must("insert into t values (1)").await;

@@ -74,7 +74,7 @@ async fn each_change_is_reported_within_a_minute_and_logged_once() {
     until_lost(&client, &[]).await;
     assert!(metrics().await.contains("\nfencegate_lost_protections 0\n"));
     assert_eq!(count("table has lost its protection"), 2);
-    assert_eq!(count("docs/migrations.md"), 2);
+    assert_eq!(count("docs/guide/migrations.md"), 2);
     assert_eq!(count("lost protection is resolved"), 2);
 }
 

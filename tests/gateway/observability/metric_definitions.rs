@@ -39,7 +39,7 @@ fn documentation_has_all_metrics() {
         )
     };
     let rows: Vec<_> = METRICS.iter().map(row).collect();
-    let page = include_str!("../../../docs/metrics.md");
+    let page = include_str!("../../../docs/reference/metrics.md");
     let documented: Vec<_> = page
         .lines()
         .filter(|line| line.starts_with("| `fencegate_"))
@@ -47,7 +47,7 @@ fn documentation_has_all_metrics() {
     assert_eq!(
         documented,
         rows,
-        "docs/metrics.md needs these rows:\n{}\n",
+        "docs/reference/metrics.md needs these rows:\n{}\n",
         rows.join("\n")
     );
 }

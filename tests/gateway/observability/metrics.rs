@@ -125,7 +125,7 @@ async fn every_documented_metric_exists_and_no_other() {
     let gateway = backend.gateway_with(|config| config.monitored_jobs = jobs).await;
     let client = gateway.client();
     client.get("/nowhere").await.expect(404);
-    let lines = include_str!("../../../docs/metrics.md").lines();
+    let lines = include_str!("../../../docs/reference/metrics.md").lines();
     let documented = lines.filter_map(|line| line.strip_prefix("| `fencegate_")?.split_once('`'));
     let documented: BTreeSet<_> = documented.map(|(name, _)| name.to_owned()).collect();
     let without_suffix = |sample: String| {

@@ -117,14 +117,14 @@ fn kubernetes_has_the_same_rules() {
 
 #[test]
 fn every_alert_is_documented() {
-    let page = include_str!("../../../docs/gateway.md");
+    let page = include_str!("../../../docs/operations/gateway.md");
     for alert in RULES
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- alert: "))
     {
         assert!(
             page.contains(&format!("| `{alert}` |")),
-            "docs/gateway.md lacks {alert}"
+            "docs/operations/gateway.md lacks {alert}"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Memory of a gateway with the default limits: less than the files in `deploy/` allow.
 //!
 //! `cargo nextest run --ignore-default-filter --no-capture --test gateway memory` prints the
-//! peaks: see docs/gateway.md.
+//! peaks: see docs/operations/gateway.md.
 
 use axum::http::Request;
 use fencegate_gateway::http::Config;
@@ -18,7 +18,7 @@ const CONTAINER_MIB: usize = 256;
 /// An allocator may keep freed memory for each thread, so the budget is checked as on a large machine.
 const MANY_THREADS: (&str, &str) = ("TOKIO_WORKER_THREADS", "16");
 
-/// What docs/gateway.md allows for a connection after a large request.
+/// What docs/operations/gateway.md allows for a connection after a large request.
 const BYTES_PER_CONNECTION: usize = 120 * 1024;
 
 const WAIT: &str = r#"{"wait": "5m"}"#;
@@ -181,7 +181,7 @@ async fn gateway_with_rows(postgres: &Postgres) -> LoadedGateway {
 }
 
 impl LoadedGateway {
-    /// Checks the sum that docs/gateway.md gives for the process and the bodies.
+    /// Checks the sum that docs/operations/gateway.md gives for the process and the bodies.
     fn assert_bodies_fit(&self, clients: &str) {
         self.assert_bodies_and_connections_fit(0, clients);
     }

@@ -142,7 +142,7 @@ fn documentation_has_every_route() {
             table += &format!("| `{method}` | `{path}` | {rights} | {summary} |\n");
         }
     }
-    assert_up_to_date("docs/routes.md", "routes", &table);
+    assert_up_to_date("docs/reference/routes.md", "routes", &table);
 }
 
 #[tokio::test]

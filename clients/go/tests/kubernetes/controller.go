@@ -9,7 +9,7 @@ import (
 	"k8s.io/client-go/tools/leaderelection/resourcelock"
 )
 
-// runFenced is the recipe of docs/leader-election.md.
+// runFenced is the recipe of docs/guide/leader-election.md.
 func runFenced(
 	ctx context.Context, locks *fencegate.Client, lock *resourcelock.LeaseLock, work fencegate.Work,
 ) error {

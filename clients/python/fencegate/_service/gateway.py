@@ -1,4 +1,4 @@
-"""Leases that a gateway grants, such as those of etcd. docs/writing-a-client.md has the rules."""
+"""Leases that a gateway grants, such as those of etcd. docs/clients/http.md has the rules."""
 
 import functools
 import os

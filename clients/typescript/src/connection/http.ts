@@ -1,4 +1,4 @@
-/** Requests to the gateways, by the rules in docs/writing-a-client.md. */
+/** Requests to the gateways, by the rules in docs/clients/http.md. */
 import http from 'node:http'
 import https from 'node:https'
 import { text as readText } from 'node:stream/consumers'

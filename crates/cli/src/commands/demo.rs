@@ -37,10 +37,10 @@ Now with a table of yours:
 
 const OTHER_WAYS: &str = "
 
-Over HTTP, as above (docs/tutorial-curl.md):
+Over HTTP, as above (docs/guide/tutorial-curl.md):
   fencegate serve --table invoice:fence=billing
 
-From Rust (docs/rust.md):
+From Rust (docs/clients/rust.md):
   let lease = locks.acquire(\"billing\", ttl).await?;
   let db = lease.guard(&pool);
   query.execute(&db).await?;

@@ -1,7 +1,7 @@
 //! The commands. The word that names one on the command line is its verb.
 //!
 //! A new command also needs a group in `help.rs`, examples in `examples.txt`, and a row in
-//! `docs/commands.md`.
+//! `docs/reference/commands.md`.
 
 mod check;
 mod completions;

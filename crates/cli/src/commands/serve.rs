@@ -112,7 +112,7 @@ async fn check_store(store: &dyn Store) -> anyhow::Result<bool> {
         Ok(Err(error @ StoreError::Database(DatabaseError::NotPermitted(_)))) => tracing::warn!(
             %error,
             store = store.describe(),
-            "the database cannot be used yet: docs/sql.md, \"Rights\", lists what a gateway's role needs"
+            "the database cannot be used yet: docs/clients/sql.md, \"Rights\", lists what a gateway's role needs"
         ),
         Ok(Err(error)) => tracing::warn!(%error, store = store.describe(), "the database cannot be used yet"),
         Err(_) => tracing::warn!(

@@ -37,7 +37,7 @@ const MAX_REJECTIONS: u32 = 10;
 const MAX_LINES_OF_A_HOLDER: usize = 10;
 const NO_JOB_LIST: &str = "not shown: that needs Postgres";
 const NO_TOKEN_NOTE: &str =
-    "tables in optional mode may accept their stale writes: see docs/unchanged-job.md";
+    "tables in optional mode may accept their stale writes: see docs/guide/unchanged-job.md";
 const TABLE_REFUSALS_NOTE: &str = "one for each table. A refusal can be missing if that of another table has \
     followed it within seconds, or while no gateway ran";
 const GATEWAY_TABLES_NOTE: &str = "as of the gateway's last check, which it makes once a minute";

@@ -37,7 +37,7 @@ pub async fn check(report: &mut Report, client: &Client) {
         report
             .add(Warning, "a proxy in front of it decodes paths")
             .why("a row whose key has a slash cannot be reached, and a write to ./a changes the row a")
-            .remedy("let the proxy pass the path on as it was sent: docs/gateway.md, \"Behind a proxy\"");
+            .remedy("let the proxy pass the path on as it was sent: docs/operations/gateway.md, \"Behind a proxy\"");
     }
     for (name, dependency) in [
         ("database", &health.store),

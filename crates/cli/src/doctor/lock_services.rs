@@ -214,7 +214,7 @@ fn etcd_alarm_remedy(alarms: &str) -> &'static str {
         "etcdctl alarm list; after compaction and defragmentation, etcdctl alarm disarm"
     } else if alarms.split(',').any(|alarm| alarm == "Corrupt") {
         "the data of a member differs from that of the others. Replace that member, and keep the alarm until \
-         it is gone: docs/lock-services.md, \"A corrupt member of etcd\""
+         it is gone: docs/operations/lock-services.md, \"A corrupt member of etcd\""
     } else {
         "etcdctl alarm list, and find the cause in the members' logs"
     }

@@ -36,7 +36,7 @@ pub fn report(report: &mut Report, table: &str, cause: &str, problem: &str, prot
     report
         .add(Unsafe, format!("{table} is not protected any more: {problem}"))
         .why(format!(
-            "{effect}. If a migration has caused that, see docs/migrations.md"
+            "{effect}. If a migration has caused that, see docs/guide/migrations.md"
         ))
         .remedy(format!(
             "{protect}; or, if that is intended, fencegate unprotect {}",

@@ -33,7 +33,7 @@ pub async fn check_unprotected_tables(report: &mut Report, pool: &PrimaryPool) -
                 "only a write that checks its token is fenced, as through a client or a gateway. For an \
                  unchanged job, `fencegate run` is only a lock",
             )
-            .remedy("fencegate protect: see docs/unchanged-job.md");
+            .remedy("fencegate protect: see docs/guide/unchanged-job.md");
         return Ok(());
     }
     let schemas: Vec<(String, Vec<String>)> = sqlx::query_as(UNPROTECTED_TABLES_QUERY)
@@ -76,7 +76,7 @@ pub async fn check_token_arrivals(report: &mut Report, pool: &PrimaryPool) -> an
                  accept their stale writes",
             )
             .remedy(
-                "see docs/unchanged-job.md. If a job passes FENCING_TOKEN itself, or needs no token, give \
+                "see docs/guide/unchanged-job.md. If a job passes FENCING_TOKEN itself, or needs no token, give \
                  `fencegate run` the flag --explicit-token",
             );
     }

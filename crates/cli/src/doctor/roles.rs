@@ -58,7 +58,7 @@ const ROLES_QUERY: &str = "
                 then format('alter role %I set role = %s', session_user, n.nspowner::regrole)
                 else format('grant %s to %I', n.nspowner::regrole, current_user) end
            || case when (select r.rolsuper from pg_roles r where r.oid = n.nspowner)
-                   then ' -- this makes it a superuser: docs/production.md has safer roles' else '' end,
+                   then ' -- this makes it a superuser: docs/operations/production.md has safer roles' else '' end,
            has_schema_privilege(n.oid, 'usage'),
            array(select action from ability where is_current
                   union

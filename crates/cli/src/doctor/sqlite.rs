@@ -65,7 +65,9 @@ pub async fn check(report: &mut Report, file: &Path, is_default: bool) {
             report
                 .add(Unsafe, format!("the file is damaged: {damage}"))
                 .why("data may be lost")
-                .remedy("keep a copy of the file, and restore a backup as docs/operations.md describes");
+                .remedy(
+                    "keep a copy of the file, and restore a backup as docs/operations/database.md describes",
+                );
         }
         Err(error) => report
             .add(Unsafe, format!("the file cannot be read: {error}"))

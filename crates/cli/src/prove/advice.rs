@@ -64,7 +64,7 @@ pub fn suggest_protection(rows: &[&CommittedRow], invocation: &Invocation) -> Op
             "\
 {} is in optional mode, but the late write has reached it without a token, so nothing was checked.
 Start the command with `fencegate run`. If you have, its driver, a pooler or sudo has dropped the token.
-docs/unchanged-job.md says how to pass PGOPTIONS on with each driver.",
+docs/guide/unchanged-job.md says how to pass PGOPTIONS on with each driver.",
             row.source.table
         ));
     }

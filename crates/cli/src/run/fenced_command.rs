@@ -18,7 +18,7 @@ use crate::{backend::Backend, output::note};
 
 /// What to do if no table is protected.
 pub(super) const PROTECT_ADVICE: &str = "To fence an unchanged job, run `fencegate protect`: see \
-    docs/unchanged-job.md";
+    docs/guide/unchanged-job.md";
 
 /// What the user has asked `run` to start.
 pub struct CommandRequest<'a> {

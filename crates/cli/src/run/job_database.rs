@@ -45,7 +45,7 @@ const LOGIN_QUERY: &str = r"
                as has_optional_tables";
 
 const EXPLICIT_TOKEN_ADVICE: &str = "If the command passes FENCING_TOKEN itself, or needs no token, add \
-    --explicit-token. That leaves an unchanged job unfenced: see docs/unchanged-job.md";
+    --explicit-token. That leaves an unchanged job unfenced: see docs/guide/unchanged-job.md";
 
 #[derive(Clone)]
 pub struct JobDatabase {
@@ -236,7 +236,7 @@ impl JobDatabase {
                 note(&format!(
                     "no write to a protected table has ever carried the token of {}, so tables in optional \
                      mode may accept this job's stale writes. If it has written to one, its driver, a pooler \
-                     or sudo has dropped the token: see docs/unchanged-job.md. If it passes FENCING_TOKEN \
+                     or sudo has dropped the token: see docs/guide/unchanged-job.md. If it passes FENCING_TOKEN \
                      itself, or needs no token, add --explicit-token",
                     self.fence
                 ));

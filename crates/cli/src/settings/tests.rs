@@ -1,4 +1,5 @@
-//! Tests of the documentation of the settings. `crates/cli/tests/program/usage/settings.rs` has those of the settings.
+//! Tests of the documentation of the settings. `crates/cli/tests/program/usage/settings.rs` has those of the
+//! settings.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ fn demo_has_no_settings() {
     assert!(reads_file(command.find_subcommand("serve").unwrap()));
 }
 
-/// Returns the table that docs/configuration.md must contain.
+/// Returns the table that docs/reference/configuration.md must contain.
 fn settings_table() -> String {
     let command = with_switch_values(command());
     let serve = command.find_subcommand("serve").unwrap();
@@ -40,7 +41,7 @@ fn settings_table() -> String {
 fn documentation_has_every_setting() {
     const TABLE_BEGIN: &str = "<!-- settings -->\n";
     const TABLE_END: &str = "<!-- end of settings -->\n";
-    let path = Path::new(env!("CARGO_WORKSPACE_DIR")).join("docs/configuration.md");
+    let path = Path::new(env!("CARGO_WORKSPACE_DIR")).join("docs/reference/configuration.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(TABLE_BEGIN).unwrap();
     let (found, after) = rest.split_once(TABLE_END).unwrap();

@@ -1,6 +1,7 @@
 //! Settings of the gateway, with their defaults.
 //!
-//! A new setting also needs a flag in `crates/cli/src/args`, from which `docs/configuration.md` is generated.
+//! A new setting also needs a flag in `crates/cli/src/args`, from which `docs/reference/configuration.md` is
+//! generated.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

@@ -2,8 +2,8 @@
 //!
 //! It is stateless: any number of gateways can serve the same database and lock service.
 //!
-//! A request passes `middleware` and `auth`, and then reaches a handler in `api`. The library's `problem` turns
-//! errors into responses.
+//! A request passes `middleware` and `auth`, and then reaches a handler in `api`. The library's `problem`
+//! turns errors into responses.
 //!
 //! If a client disconnects, its write goes on, because half a write helps no client. Its lease request is
 //! cancelled, because a lease without a client would lock out all others.

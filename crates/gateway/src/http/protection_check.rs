@@ -72,7 +72,7 @@ impl Protections {
                 table = lost.table,
                 problem = lost.problem,
                 remedy = lost.remedy,
-                see = "docs/migrations.md",
+                see = "docs/guide/migrations.md",
                 "table has lost its protection"
             );
         }

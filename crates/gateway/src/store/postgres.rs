@@ -47,7 +47,7 @@ pub struct PostgresStore {
 
 impl PostgresStore {
     /// Uses this pool, which has to be made by
-    /// [`database::postgres::connect`](fencegate::internal::database::postgres::connect). Does not connect yet.
+    /// [`database::connect`]. Does not connect yet.
     ///
     /// Such a pool rolls back a `begin` whose future was dropped half way. A plain pool would keep the
     /// connection inside that transaction, where the next write would be acknowledged and never committed.

@@ -98,7 +98,7 @@ async fn prepare(terminal: &Terminal) {
 
 #[test]
 fn every_unchanged_program_is_on_the_page() {
-    let page = include_str!("../../../../../docs/unchanged-job.md");
+    let page = include_str!("../../../../../docs/guide/unchanged-job.md");
     for (program, ..) in UNCHANGED_PROGRAMS {
         assert!(page.contains(program), "{program}");
     }

@@ -1,4 +1,4 @@
-//! Backup and restore of an SQLite file, by the steps in docs/database.md.
+//! Backup and restore of an SQLite file, by the steps in docs/operations/database.md.
 
 use crate::terminal::Terminal;
 

@@ -1,4 +1,4 @@
-//! What an operator sees and does in the incidents of docs/incidents.md.
+//! What an operator sees and does in the incidents of docs/operations/incidents.md.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Restores of dumps, as docs/database.md describes them.
+//! Restores of dumps, as docs/operations/database.md describes them.
 
 use testkit::{Postgres, Session, postgres};
 
@@ -69,7 +69,7 @@ fn remedies(report: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the script of the manual, for a `pg_dump` of the server's version.
 fn way_out() -> String {
-    let page = include_str!("../../../../../docs/database.md");
+    let page = include_str!("../../../../../docs/operations/database.md");
     let section = page.split("### Restore\n").nth(1).unwrap();
     let script = section.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
     let pg_dump = postgres::command("pg_dump");

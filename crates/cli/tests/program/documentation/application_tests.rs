@@ -1,4 +1,4 @@
-//! The recipe for `#[sqlx::test]` in docs/testing.md. The clients' suites run the other recipes.
+//! The recipe for `#[sqlx::test]` in docs/guide/testing.md. The clients' suites run the other recipes.
 
 use std::sync::LazyLock;
 
@@ -42,7 +42,7 @@ fn sqlx_recipe_passes() {
             stale_job_pays_nothing().unwrap();
         }
     }
-    let page = std::fs::read_to_string(concat!(env!("CARGO_WORKSPACE_DIR"), "/docs/testing.md"));
+    let page = std::fs::read_to_string(concat!(env!("CARGO_WORKSPACE_DIR"), "/docs/guide/testing.md"));
     assert!(page.unwrap().contains(include_str!("sqlx_recipe.rs")));
     with_database_url("sqlx_recipe_passes", recipe::run);
 }

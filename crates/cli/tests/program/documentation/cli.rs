@@ -1,13 +1,13 @@
-//! The examples of docs/cli.md have the output on the page. The tables of docs/commands.md are generated from
-//! the program's help.
+//! The examples of docs/clients/cli.md have the output on the page. The tables of docs/reference/commands.md
+//! are generated from the program's help.
 
 use testkit::manual::assert_up_to_date;
 
 use super::run;
 use crate::terminal::Terminal;
 
-const CLI_PAGE: &str = include_str!("../../../../../docs/cli.md");
-const COMMANDS_PAGE: &str = include_str!("../../../../../docs/commands.md");
+const CLI_PAGE: &str = include_str!("../../../../../docs/clients/cli.md");
+const COMMANDS_PAGE: &str = include_str!("../../../../../docs/reference/commands.md");
 
 #[tokio::test]
 async fn every_example_has_the_output_on_the_page() {
@@ -81,16 +81,16 @@ fn reference_has_every_command_variable_and_exit_status() {
     let rows = command_rows(&terminal, "fencegate");
     assert!(rows.contains("`fencegate lease acquire`"), "{rows}");
     let table = format!("| command | purpose |\n| --- | --- |\n{rows}");
-    assert_up_to_date("docs/commands.md", "commands", &table);
+    assert_up_to_date("docs/reference/commands.md", "commands", &table);
 
     let rows = topic_rows(&terminal, "environment");
     let table = format!("| variable | stands for |\n| --- | --- |\n{rows}");
-    assert_up_to_date("docs/commands.md", "variables", &table);
+    assert_up_to_date("docs/reference/commands.md", "variables", &table);
 
     let rows = topic_rows(&terminal, "exit-status");
     assert!(rows.starts_with("| `0` | success |"), "{rows}");
     let table = format!("| status | meaning |\n| --- | --- |\n{rows}");
-    assert_up_to_date("docs/commands.md", "exit statuses", &table);
+    assert_up_to_date("docs/reference/commands.md", "exit statuses", &table);
 }
 
 #[test]

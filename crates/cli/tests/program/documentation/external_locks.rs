@@ -1,4 +1,5 @@
-//! docs/external-locks.md: programs keep their locks. A holder that stalls past its lock's timeout is refused when it wakes up.
+//! docs/guide/external-locks.md: programs keep their locks. A holder that stalls past its lock's timeout is
+//! refused when it wakes up.
 
 use std::fs;
 
@@ -7,7 +8,7 @@ use testkit::{Backend, Etcd, Redis, Session, ZooKeeper, eventually, eventually::
 
 use crate::terminal::{Terminal, exit_status};
 
-const PAGE: &str = include_str!("../../../../../docs/external-locks.md");
+const PAGE: &str = include_str!("../../../../../docs/guide/external-locks.md");
 
 /// What the page leaves to the reader: a name, and work that lasts until there is a file.
 const PYTHON_START: &str = "

@@ -10,10 +10,10 @@ async fn run_with_gateway(page: &str) {
 
 #[tokio::test]
 async fn scheduled_jobs_have_the_output_on_the_page() {
-    run_with_gateway(include_str!("../../../../../docs/scheduled-jobs.md")).await;
+    run_with_gateway(include_str!("../../../../../docs/guide/scheduled-jobs.md")).await;
 }
 
 #[tokio::test]
 async fn semaphore_has_the_output_on_the_page() {
-    run_with_gateway(include_str!("../../../../../docs/leader-election.md")).await;
+    run_with_gateway(include_str!("../../../../../docs/guide/leader-election.md")).await;
 }

@@ -1,5 +1,6 @@
-//! docs/http.md and docs/rows.md: their requests have the responses on the page, and no route is missing
-//! there. docs/routes.md: its tables of problem types and list parameters are up to date.
+//! docs/clients/http.md and docs/clients/rows.md: their requests have the responses on the page, and no route
+//! is missing there. docs/reference/routes.md: its tables of problem types and list parameters are up to
+//! date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +12,9 @@ use testkit::{Backend, manual::assert_up_to_date};
 use super::run;
 use crate::terminal::Terminal;
 
-const HTTP_PAGE: &str = include_str!("../../../../../docs/http.md");
-const ROWS_PAGE: &str = include_str!("../../../../../docs/rows.md");
-const ROUTES_PAGE: &str = include_str!("../../../../../docs/routes.md");
+const HTTP_PAGE: &str = include_str!("../../../../../docs/clients/http.md");
+const ROWS_PAGE: &str = include_str!("../../../../../docs/clients/rows.md");
+const ROUTES_PAGE: &str = include_str!("../../../../../docs/reference/routes.md");
 
 /// Returns the operations in the description of the API: method, route, and operation.
 fn operations(description: &Value) -> impl Iterator<Item = (String, &String, &Value)> {
@@ -100,7 +101,7 @@ fn table_of_problem_types_is_up_to_date() {
         let retryable = if is_retryable { "yes" } else { "no" };
         table += &format!("| {status} | {retryable} | {} |\n", names.join(", "));
     }
-    assert_up_to_date("docs/routes.md", "problem types", &table);
+    assert_up_to_date("docs/reference/routes.md", "problem types", &table);
 }
 
 #[test]
@@ -116,5 +117,5 @@ fn table_of_list_parameters_is_up_to_date() {
             table += &format!("| `{name}` | {meaning} |\n");
         }
     }
-    assert_up_to_date("docs/routes.md", "list parameters", &table);
+    assert_up_to_date("docs/reference/routes.md", "list parameters", &table);
 }

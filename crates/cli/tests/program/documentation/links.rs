@@ -84,7 +84,7 @@ fn every_link_has_a_target() {
 fn every_path_in_backticks_exists() {
     let paths = source_paths();
     let code_block = Regex::new(r"(?s)```.*?```").unwrap();
-    let source_folder = "^(benches|clients|deploy|docs|examples|fuzz|migrations|sql|src|tests|tools)/";
+    let source_folder = "^(benches|clients|crates|deploy|docs|examples|fuzz|migrations|sql|src|tests|tools)/";
     let from_root = Regex::new(&format!(r"{source_folder}[\w./-]*$")).unwrap();
     let source_file = Regex::new(r"^\w[\w./-]*(/|\.(rs|sql|py|ts|go|java|md))$").unwrap();
     let mut missing = Vec::new();

@@ -1,4 +1,4 @@
-//! docs/migrations.md: the settings and recipes for Alembic and Rails, run as they are on the page.
+//! docs/guide/migrations.md: the settings and recipes for Alembic and Rails, run as they are on the page.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use testkit::{Backend, Postgres, Session};
 
 use crate::terminal::Terminal;
 
-const PAGE: &str = include_str!("../../../../../docs/migrations.md");
+const PAGE: &str = include_str!("../../../../../docs/guide/migrations.md");
 
 const CREATE_INVOICE: &str = "create table invoice (id int primary key, tenant_id int not null);
     insert into invoice values (1, 7), (2, 8);

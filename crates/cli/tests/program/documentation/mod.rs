@@ -6,6 +6,7 @@ mod cli;
 mod external_locks;
 mod how_to;
 mod http;
+mod length;
 mod links;
 mod migrations;
 mod protected_tables;

@@ -1,4 +1,4 @@
-//! docs/protected-tables.md: from an unprotected table to one that refuses writes without a token.
+//! docs/guide/protected-tables.md: from an unprotected table to one that refuses writes without a token.
 
 use testkit::Postgres;
 
@@ -10,7 +10,7 @@ async fn every_step_has_the_output_on_the_page() {
     let (server, mut terminal) = (Postgres::start().await, Terminal::new());
     terminal.set("DATABASE_URL", &server.url());
     run(
-        include_str!("../../../../../docs/protected-tables.md"),
+        include_str!("../../../../../docs/guide/protected-tables.md"),
         &terminal,
         "postgres://billing@db/shop",
         &server.url(),

@@ -1,4 +1,4 @@
-//! docs/passing-a-token.md: the recipes for services without a client, run as they are shown.
+//! docs/guide/passing-a-token.md: the recipes for services without a client, run as they are shown.
 
 use testkit::{
     Backend, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::HttpClient, installed_programs,
@@ -32,7 +32,7 @@ handler.run(InvoicesController.action(:pay), Host: "127.0.0.1", Port: ARGV[0])
 "#;
 
 fn function_for_postgrest() -> &'static str {
-    let (_, recipes) = include_str!("../../../../../docs/passing-a-token.md")
+    let (_, recipes) = include_str!("../../../../../docs/guide/passing-a-token.md")
         .split_once("## Without a client")
         .unwrap();
     let (_, block) = recipes.split_once("```sql\n").unwrap();

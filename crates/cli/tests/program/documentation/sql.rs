@@ -1,9 +1,9 @@
-//! The SQL of docs/sql.md and of the how-to pages, and the table of errors.
+//! The SQL of docs/clients/sql.md and of the how-to pages, and the table of errors.
 
 use regex::Regex;
 use testkit::{Backend, Session};
 
-const SQL_PAGE: &str = include_str!("../../../../../docs/sql.md");
+const SQL_PAGE: &str = include_str!("../../../../../docs/clients/sql.md");
 
 /// Returns the statements in the `sql` blocks of a page, without comments.
 fn statements(page: &str) -> Vec<String> {
@@ -57,11 +57,11 @@ async fn every_statement_of_the_how_to_pages_succeeds() {
     session.must(create).await;
     let mut token = String::new();
     for page in [
-        include_str!("../../../../../docs/scheduled-jobs.md"),
-        include_str!("../../../../../docs/incidents.md"),
-        include_str!("../../../../../docs/leader-election.md"),
-        include_str!("../../../../../docs/protected-tables.md"),
-        include_str!("../../../../../docs/migrations.md"),
+        include_str!("../../../../../docs/guide/scheduled-jobs.md"),
+        include_str!("../../../../../docs/operations/incidents.md"),
+        include_str!("../../../../../docs/guide/leader-election.md"),
+        include_str!("../../../../../docs/guide/protected-tables.md"),
+        include_str!("../../../../../docs/guide/migrations.md"),
     ] {
         let statements = statements(page);
         assert!(!statements.is_empty());

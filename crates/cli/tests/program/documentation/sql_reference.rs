@@ -1,5 +1,5 @@
-//! The tables in docs/sql-functions.md: generated from an installed schema and the comments in sql/, for the
-//! public names in sql/README.md.
+//! The tables in docs/reference/sql-functions.md: generated from an installed schema and the comments in
+//! sql/, for the public names in sql/README.md.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -77,7 +77,7 @@ async fn every_public_function_and_view_is_on_the_page() {
     let mut views = String::from("| view | contents | columns |\n| --- | --- | --- |\n");
     for (name, folder) in public_names() {
         let file = source_file(name, folder);
-        let link = format!("[`{name}`](../{file})");
+        let link = format!("[`{name}`](../../{file})");
         let purpose = first_sentence(name, &file);
         let query = sqlx::query_as(SIGNATURES_QUERY).bind(name);
         let signatures: Vec<(String, Option<String>, bool)> = query.fetch_all(&pool).await.unwrap();
@@ -96,6 +96,6 @@ async fn every_public_function_and_view_is_on_the_page() {
             functions += &format!("| {link}{restriction} | {purpose} | `({arguments}): {result}` |\n");
         }
     }
-    assert_up_to_date("docs/sql-functions.md", "signatures", &functions);
-    assert_up_to_date("docs/sql-functions.md", "views", &views);
+    assert_up_to_date("docs/reference/sql-functions.md", "signatures", &functions);
+    assert_up_to_date("docs/reference/sql-functions.md", "views", &views);
 }

@@ -1,4 +1,4 @@
-//! docs/troubleshooting.md: each heading is a message that the product prints.
+//! docs/operations/troubleshooting.md: each heading is a message that the product prints.
 
 use fencegate::Lease;
 use regex::Regex;
@@ -13,7 +13,7 @@ const MISTAKES: &str = concat!(
 
 /// Returns a pattern for each message. `...` stands for a part that varies.
 fn messages() -> Vec<Regex> {
-    let page = concat!(env!("CARGO_WORKSPACE_DIR"), "/docs/troubleshooting.md");
+    let page = concat!(env!("CARGO_WORKSPACE_DIR"), "/docs/operations/troubleshooting.md");
     let page = std::fs::read_to_string(page).unwrap();
     let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
     let patterns = headings.map(|heading| regex::escape(heading.trim_matches('`')).replace(r"\.\.\.", ".+"));

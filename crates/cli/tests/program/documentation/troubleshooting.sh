@@ -1,5 +1,6 @@
 #!/bin/sh
-# Makes the mistakes of docs/troubleshooting.md, and prints the errors. Nothing listens at $NO_SERVER.
+# Makes the mistakes of docs/operations/troubleshooting.md, and prints the errors. Nothing listens at
+# $NO_SERVER.
 exec 2>&1
 sql() { psql -X -q -A -t "$DATABASE_URL" "$@"; }
 lease() { fencegate lease "$@" --store "$DATABASE_URL"; }

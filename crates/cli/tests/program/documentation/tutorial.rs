@@ -1,4 +1,5 @@
-//! docs/tutorial.md, typed into two terminals. The client comes from this repository, in place of `pip`.
+//! docs/guide/tutorial.md, typed into two terminals. The client comes from this repository, in place of
+//! `pip`.
 
 use regex::Regex;
 use testkit::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT};
@@ -6,7 +7,7 @@ use testkit::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT};
 use super::{PYTHON, PYTHON_CLIENT};
 use crate::shell::{CTRL_Z, Shell};
 
-const TUTORIAL_PAGE: &str = include_str!("../../../../../docs/tutorial.md");
+const TUTORIAL_PAGE: &str = include_str!("../../../../../docs/guide/tutorial.md");
 const PROMPT: &str = "ready>";
 
 /// A terminal, and how far the reader has read its screen.

@@ -1,10 +1,10 @@
-//! docs/tutorial-curl.md, with a private etcd and a private gateway in place of those on the page.
+//! docs/guide/tutorial-curl.md, with a private etcd and a private gateway in place of those on the page.
 
 use testkit::{Backend, Etcd};
 
 use crate::terminal::Terminal;
 
-const PAGE: &str = include_str!("../../../../../docs/tutorial-curl.md");
+const PAGE: &str = include_str!("../../../../../docs/guide/tutorial-curl.md");
 
 /// Returns the text between the first `start` on the page and the next `end`.
 fn between(start: &str, end: char) -> &'static str {

@@ -174,7 +174,10 @@ async fn table_behind_a_pooler_refuses_and_leads_to_the_cause() {
         &format!("fencegate run billing -- psql -X $DATABASE_URL -c \"{update}\""),
     );
     assert!(error.contains("this transaction has no token"), "{error}");
-    assert!(error.contains("see docs/troubleshooting.md"), "{error}");
+    assert!(
+        error.contains("see docs/operations/troubleshooting.md"),
+        "{error}"
+    );
     assert_eq!(session.text("select paid_by from invoice").await, "none");
     // So does a job that changes its environment.
     let error = terminal.fail(
@@ -184,8 +187,11 @@ async fn table_behind_a_pooler_refuses_and_leads_to_the_cause() {
             world.url
         ),
     );
-    assert!(error.contains("see docs/troubleshooting.md"), "{error}");
-    let page = include_str!("../../../../../docs/troubleshooting.md");
+    assert!(
+        error.contains("see docs/operations/troubleshooting.md"),
+        "{error}"
+    );
+    let page = include_str!("../../../../../docs/operations/troubleshooting.md");
     let (_, section) = page.split_once("### `this transaction has no token`").unwrap();
     let causes = section.split("###").next().unwrap();
     assert!(causes.contains("pooler") && causes.contains("env -i"), "{causes}");

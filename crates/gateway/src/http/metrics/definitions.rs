@@ -1,4 +1,5 @@
-//! Names, kinds, labels and meanings of all metrics. A test holds the table in `docs/metrics.md` to this one.
+//! Names, kinds, labels and meanings of all metrics. A test holds the table in `docs/reference/metrics.md` to
+//! this one.
 
 /// The definition of a metric.
 pub struct Metric {

@@ -20,7 +20,7 @@ pub(super) fn check(request: &Request) -> Result<(), ApiError> {
     }
     let detail = "the path differs from the one that the client has sent, so the request could reach another \
         key, and was not executed. A proxy may have merged slashes or decoded %2F: let it pass the path on \
-        unchanged, as in docs/gateway.md, \"Behind a proxy\"";
+        unchanged, as in docs/operations/gateway.md, \"Behind a proxy\"";
     Err(ApiError::new(PATH_CHANGED, detail))
 }
 

@@ -36,7 +36,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 
-/** The recipes of docs/java.md for libraries whose cleanup is refused after a lost lock. */
+/** The recipes of docs/clients/java.md for libraries whose cleanup is refused after a lost lock. */
 @SuppressWarnings("try") // A lease guards its block without being named in it.
 class RecoveryTest {
   private final Fencegate locks = LOCKS;
@@ -140,7 +140,7 @@ class RecoveryTest {
   @Test
   void pageShowsTheRecipes() throws Exception {
     String section =
-        Files.readString(Path.of("../../docs/java.md")).split("## Spring Batch and Liquibase")[1];
+        Files.readString(Path.of("../../docs/clients/java.md")).split("## Spring Batch and Liquibase")[1];
     String source = Files.readString(Path.of("src/test/java/fencegate/RecoveryTest.java"));
     for (int block : List.of(1, 3)) {
       String recipe = section.split("```(java)?\n")[block];

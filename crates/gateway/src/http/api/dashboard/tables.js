@@ -64,7 +64,7 @@ function tableRefusalEntry(refusal) {
 }
 
 const NO_TOKEN_ADVICE = 'No write to a protected table has carried its token, so tables in optional mode may '
-  + 'accept its stale writes. A driver or a pooler may drop the token: see docs/unchanged-job.md.';
+  + 'accept its stale writes. A driver or a pooler may drop the token: see docs/guide/unchanged-job.md.';
 
 function jobsWithoutTokenSection({ jobs_without_token: jobs = [] }) {
   return listSection({

@@ -26,7 +26,7 @@ import org.springframework.test.annotation.DirtiesContext;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
 
-/** The recipe of docs/testing.md, on an empty database. */
+/** The recipe of docs/guide/testing.md, on an empty database. */
 @SpringBootTest(properties = {"spring.main.banner-mode=off", "spring.flyway.enabled=false"})
 @DirtiesContext
 class BillingTest {
@@ -53,7 +53,7 @@ class BillingTest {
 
   @Test
   void pageShowsTheRecipe() throws Exception {
-    var page = Files.readString(Path.of("../../docs/testing.md"));
+    var page = Files.readString(Path.of("../../docs/guide/testing.md"));
     var recipe = page.split("class BillingTest \\{\n")[1].split("}\n```")[0];
     var source = Files.readString(Path.of("src/test/java/fencegate/shop/BillingTest.java"));
     assertTrue(source.contains(recipe));
