@@ -57,7 +57,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
 
 /// Makes Postgres refuse the writes of a process that has lost its lock
 #[derive(Parser)]
-#[command(version, long_version = LONG_VERSION.as_str(), max_term_width = 100)]
+#[command(name = "fencegate", version, long_version = LONG_VERSION.as_str(), max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     verb: Verb,
