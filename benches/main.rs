@@ -374,6 +374,7 @@ impl Bench {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
+    testkit::reaper::use_disk();
     // Several short rounds, because the time that a disk takes to flush a commit changes from minute to minute.
     let (rounds, seconds) = (setting("ROUNDS", 5), setting("SECONDS", 3));
     let version = postgres::run(postgres::command("postgres").arg("--version"));

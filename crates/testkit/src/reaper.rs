@@ -11,6 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -45,14 +46,21 @@ struct Reaper {
     _shell: Child,
 }
 
+static USES_DISK: AtomicBool = AtomicBool::new(false);
+
+/// Keeps the data of all servers on the disk, which benchmarks measure. Call it before the first one starts.
+pub fn use_disk() {
+    USES_DISK.store(true, Ordering::Relaxed);
+}
+
 /// Where all folders are created: in memory, if it has room and may hold programs. On a busy disk, a commit can
-/// take longer than a short lease lasts. Benchmarks measure the disk.
+/// take longer than a short lease lasts.
 fn parent_folder() -> PathBuf {
     let memory = Path::new("/dev/shm");
     let free = rustix::fs::statvfs(memory).map_or(0, |space| space.f_bavail * space.f_frsize);
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let forbids_programs = |mount: &str| mount.contains(" /dev/shm ") && mount.contains("noexec");
-    match free > 4 << 30 && !mounts.lines().any(forbids_programs) && env!("CARGO_CRATE_NAME") != "speed" {
+    match free > 4 << 30 && !mounts.lines().any(forbids_programs) && !USES_DISK.load(Ordering::Relaxed) {
         true => memory.into(),
         false => std::env::temp_dir(),
     }
