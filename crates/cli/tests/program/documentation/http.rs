@@ -32,7 +32,8 @@ fn description() -> Value {
 #[tokio::test]
 async fn every_request_has_the_response_on_the_page() {
     let terminal = Terminal::with_gateway(&["--allow-force-release"]).await;
-    run_page(HTTP_PAGE, &terminal, |tag| tag != "rows");
+    let page = HTTP_PAGE.replace(share_section(), "");
+    run_page(&page, &terminal, |operation| !needs_postgres(operation));
 }
 
 #[tokio::test]
@@ -50,11 +51,25 @@ async fn every_request_for_rows_has_the_response_on_the_page() {
     backend.session().await.must(block("```sql\n")).await;
     let flags: Vec<_> = block("--store \"$DATABASE_URL\"").split_whitespace().collect();
     let terminal = Terminal::with_gateway_on(&backend.url, &flags).await;
-    run_page(ROWS_PAGE, &terminal, |tag| tag == "rows");
+    run_page(
+        &format!("{ROWS_PAGE}{}", share_section()),
+        &terminal,
+        needs_postgres,
+    );
 }
 
-/// Runs the commands of a page, and checks that they request all operations with the page's tags.
-fn run_page(page: &str, terminal: &Terminal, has_tag: impl Fn(&str) -> bool) {
+/// Returns the only section of the HTTP page whose commands need Postgres.
+fn share_section() -> &'static str {
+    let (_, rest) = HTTP_PAGE.split_once("### Share fences among workers").unwrap();
+    rest.split_once("\n#").unwrap().0
+}
+
+fn needs_postgres(operation: &Value) -> bool {
+    operation["tags"][0] == "rows" || operation["operationId"] == "share"
+}
+
+/// Runs the commands of a page, and checks that they request all operations that belong on it.
+fn run_page(page: &str, terminal: &Terminal, belongs: impl Fn(&Value) -> bool) {
     run(
         page,
         terminal,
@@ -64,7 +79,7 @@ fn run_page(page: &str, terminal: &Terminal, has_tag: impl Fn(&str) -> bool) {
     let metrics = terminal.run("curl -s $FENCEGATE_GATEWAY/metrics | grep ^fencegate_http_requests_total");
     let metrics = metrics.replace("{*key}", "{key}");
     for (method, route, operation) in operations(&description()) {
-        if !has_tag(operation["tags"][0].as_str().unwrap()) {
+        if !belongs(operation) {
             continue;
         }
         let labels = [format!("route={route:?}"), format!("method={method:?}")];
