@@ -1,7 +1,7 @@
 //! Checks of Citus. fencegate's tables stay on the coordinator, and the application's may be distributed.
 
 use fencegate::internal::database::postgres::{PrimaryPool, begin_without_standby_check};
-use fencegate_gateway::store::citus::WORKERS_LACK_FUNCTIONS;
+use fencegate_gateway::store::postgres::citus::WORKERS_LACK_FUNCTIONS;
 
 use super::report::{
     Report,

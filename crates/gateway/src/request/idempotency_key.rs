@@ -8,13 +8,19 @@
 use std::time::Duration;
 
 use fencegate::DatabaseError;
+use fencegate::internal::api::store_types::{Condition, Version};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    rows::Members,
+    request::transaction::{Operation, RecordOperation, Transaction},
+    rows::{
+        columns::Members,
+        function::FunctionCall,
+        operation::{BulkOperation, Resolution, RowChange, RowOperation},
+    },
     store::{
-        BulkOperation, Change, Condition, FunctionCall, Operation, RecordOperation, Resolution, RowChange,
-        RowOperation, StoreError, Transaction, Version, WriteResult,
+        error::StoreError,
+        write::{Change, WriteResult},
     },
 };
 

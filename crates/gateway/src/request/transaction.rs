@@ -9,11 +9,20 @@ use std::{
     sync::Arc,
 };
 
+use fencegate::internal::api::store_types::{Condition, Value, Version};
 use fencegate::{FenceName, RecordKey, Token, internal::types::token::TokenDigest};
 
-use crate::store::{
-    BulkOperation, Change, Condition, FunctionCall, Limits, MergeError, ResultMemory, RowOperation, Served,
-    StoreError, Value, Version, Write, WriteResult,
+use crate::{
+    records::merge_patch::MergeError,
+    rows::{
+        function::FunctionCall,
+        operation::{BulkOperation, Limits, RowOperation, Served},
+        result_memory::ResultMemory,
+    },
+    store::{
+        error::StoreError,
+        write::{Change, Write, WriteResult},
+    },
 };
 
 /// Several writes that are applied atomically, each under the token of its fence.

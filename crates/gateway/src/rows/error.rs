@@ -1,6 +1,5 @@
 //! Errors of rows and functions.
-
-use crate::store::{Version, Violation};
+use fencegate::internal::api::{store_types::Version, violation::Violation};
 
 /// Why rows could not be written or read, or a function not called. Nothing was changed.
 ///

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::RowError;
+use crate::rows::error::RowError;
 
 /// Something that the operator should know about a served table or function.
 #[derive(Debug)]

@@ -9,40 +9,37 @@ mod bulk;
 mod call;
 mod catalog;
 pub mod citus;
-mod columns;
+pub(crate) mod columns;
 mod commit;
 mod completion;
 mod defaults;
-mod error;
+pub(crate) mod error;
 pub(crate) mod exhaustion_warning;
 mod failure;
 mod fence_check;
-mod fence_setting;
-mod fence_source;
-mod finding;
-mod function;
+pub(crate) mod fence_setting;
+pub(crate) mod fence_source;
+pub(crate) mod finding;
+pub(crate) mod function;
 mod generated_fence;
 mod list;
-mod operation;
-mod query;
+pub(crate) mod operation;
+pub(crate) mod query;
 mod read;
 mod read_token;
-mod result_memory;
+pub(crate) mod result_memory;
 mod returned_row;
 mod row_request;
-mod row_store;
+pub(crate) mod row_store;
 mod single;
 mod sort_order;
-mod table;
+pub(crate) mod table;
 mod types;
 mod whole_number;
 
 use std::collections::BTreeMap;
 
-pub use fencegate::internal::api::{
-    store_types::{RowKey, WrittenRows},
-    violation::Violation,
-};
+use fencegate::internal::api::store_types::RowKey;
 
 pub(crate) use self::{
     batch::RowBatches,
@@ -52,22 +49,11 @@ pub(crate) use self::{
     operation::scalar_text,
     read::ReadRequest,
 };
-use self::{bulk::Bulk, catalog::TableDefinition, failure::classify};
-pub use self::{
-    columns::{Columns, Members, RowBatch},
-    error::RowError,
-    fence_setting::FenceSetting,
-    fence_source::FenceSource,
-    finding::{FindingEffect, ServedFinding},
-    function::{Function, FunctionCall, FunctionFence},
-    operation::{
-        BulkOperation, JsonRow, Limits, Reader, Resolution, RowChange, RowOperation, Served, ServedOutline,
-        SessionSettings,
-    },
-    query::{Filter, Predicate, RowPage, RowQuery, SortColumn},
-    result_memory::ResultMemory,
-    row_store::RowStore,
-    table::{Table, TableFence},
+use self::{
+    bulk::Bulk,
+    catalog::TableDefinition,
+    failure::classify,
+    query::{Filter, Predicate, SortColumn},
 };
 use crate::request::{
     caller::Caller,

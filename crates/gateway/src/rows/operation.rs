@@ -2,11 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
+use fencegate::internal::api::store_types::{Condition, RowKey, Version};
 use fencegate::{FenceName, internal::types::token::TokenDigest};
 use serde_json::value::RawValue;
 
-use super::{Columns, FenceSetting, Function, RowBatch, RowKey, Table, TableFence, columns::Members};
-use crate::store::{Condition, Version, WriteResult};
+use crate::{
+    rows::{
+        columns::{Columns, Members, RowBatch},
+        fence_setting::FenceSetting,
+        function::Function,
+        table::{Table, TableFence},
+    },
+    store::write::WriteResult,
+};
 
 /// A table or a function that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -1,6 +1,5 @@
 //! Lists of rows: filters, columns and pages.
-
-use super::RowKey;
+use fencegate::internal::api::store_types::RowKey;
 
 /// A request for one page of a fence's rows.
 #[derive(Debug, Clone)]

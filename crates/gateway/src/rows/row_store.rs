@@ -3,12 +3,18 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use fencegate::internal::api::store_types::RowKey;
 
-use super::{
-    Function, JsonRow, Limits, Reader, RowKey, RowPage, RowQuery, Served, ServedFinding, ServedOutline,
-    SessionSettings, Table,
+use crate::{
+    rows::{
+        finding::ServedFinding,
+        function::Function,
+        operation::{JsonRow, Limits, Reader, Served, ServedOutline, SessionSettings},
+        query::{RowPage, RowQuery},
+        table::Table,
+    },
+    store::error::StoreError,
 };
-use crate::store::StoreError;
 
 /// Checks and reads the user's tables. The default methods are those of a store that cannot serve any.
 ///

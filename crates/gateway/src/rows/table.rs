@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use fencegate::{FenceName, internal::text};
 
-use super::{FenceSource, RowError};
+use crate::rows::{error::RowError, fence_source::FenceSource};
 
 /// A table whose rows the gateway serves.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,10 +24,11 @@ use super::{
     RowQuery, RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Store, StoreError, StoreLoad,
     Table, Transaction, TransactionOutcome, Value, Version,
 };
+pub use crate::rows::citus;
 use crate::{
     records::postgres::group_commit::GroupCommit,
     request::{self, pending_transaction::PendingTransaction, runner::Runner},
-    rows::{ListRequest, ReadRequest, RowBatches, citus, exhaustion_warning::ExhaustionWarning},
+    rows::{ListRequest, ReadRequest, RowBatches, exhaustion_warning::ExhaustionWarning},
 };
 
 /// How long a health check waits for the pool before it looks for the cause. sqlx would report only a

@@ -6,7 +6,7 @@ use tokio::task::coop;
 
 use crate::{
     http::Gateway,
-    rows::Members,
+    rows::columns::Members,
     store::{Operation, Resolution, RowChange, ServedOutline},
 };
 

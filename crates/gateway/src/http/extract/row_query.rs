@@ -7,7 +7,7 @@ use fencegate::internal::handler::problem::ApiError;
 
 use super::query::{malformed_query, page_limit};
 use crate::{
-    rows::{Filter, Predicate, SortColumn},
+    rows::query::{Filter, Predicate, SortColumn},
     store::{RowKey, RowQuery},
 };
 
