@@ -140,7 +140,8 @@ class RecoveryTest {
   @Test
   void pageShowsTheRecipes() throws Exception {
     String section =
-        Files.readString(Path.of("../../docs/clients/java.md")).split("## Spring Batch and Liquibase")[1];
+        Files.readString(Path.of("../../docs/clients/java.md"))
+            .split("## Spring Batch and Liquibase")[1];
     String source = Files.readString(Path.of("src/test/java/fencegate/RecoveryTest.java"));
     for (int block : List.of(1, 3)) {
       String recipe = section.split("```(java)?\n")[block];
