@@ -119,7 +119,8 @@ def problem(status: int, name: str, **members: object) -> Response:
 def test_manual(servers: Variables, sql: Sql, example: int) -> None:
     sql("insert into invoice (id) values (7) returning id")
     names: dict[str, Any] = {"fencegate": fencegate, "url": servers["plain"]}
-    exec(re.findall(r"```python\n(.*?)```", (ROOT / "docs/clients/rows.md").read_text(), re.S)[example], names)
+    page = (ROOT / "docs/clients/rows.md").read_text()
+    exec(re.findall(r"```python\n(.*?)```", page, re.S)[example], names)
     if "bill" in names:
         asyncio.run(names["bill"]())
     assert sql("select paid from invoice")
