@@ -17,7 +17,7 @@ defects! {
     "hand-over changes no key" admits:
         "create or replace" => "drop index fencegate.current_token_holder; create or replace",
         "rule::generated_orders::no_write_commits_under_a_replaced_token_and_no_holder_is_hindered"
-        fails "the holder was refused";
+        fails "a write under a replaced token";
     "stale token keeps the row locked" require_recent_snapshot:
         "raise exception using errcode = 'ZF001';" => "",
         "rule::generated_orders::no_write_commits_under_a_replaced_token_and_no_holder_is_hindered"

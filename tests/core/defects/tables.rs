@@ -23,8 +23,9 @@ defects! {
     "shortcut ignores the prefix" admitted_values: "and fence ^@ prefix" => "",
         "tables::shortcuts::token_writes_no_row_whose_value_only_ends_the_name_of_its_fence"
         fails "shop:7 left: Ok(0)";
-    "shortcut knows its column by number" admitted_values: "fencegate.condition_column(relation, trigger)"
-        => "(pg_identify_object_as_address('pg_class'::regclass, relation, 2)).object_names[3]",
+    "shortcut knows its column by number" admitted_values:
+        "and fencegate.condition_column(relation, trigger)"
+        => "and (pg_identify_object_as_address('pg_class'::regclass, relation, 2)).object_names[3]",
         "tables::shortcuts::restore_that_renumbers_the_columns_lets_no_row_in" fails "ZF003 .. left: Ok(0)";
     "shortcut of one fence outlives its statement" row_condition:
         "(%L) is distinct from statement_timestamp()" => "(%L) is null",
