@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 126;
+    revision constant int := 127;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1455,7 +1455,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 126$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 127$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -10142,7 +10142,7 @@ begin
     end if;
     for lease in select f.name, f.service, f.label, f.expires_at from fencegate.fences f where f.held order by f.name loop
         raise warning 'fence "%" is still held%, and its holder loses the lease', lease.name,
-            coalesce(' by ' || lease.label, ' by a lock in ' || nullif(lease.service, 'postgres'), '');
+            coalesce(' by ' || nullif(lease.label, ''), ' by a lock in ' || nullif(lease.service, 'postgres'), '');
     end loop;
 
     -- They would refuse to drop the triggers of their tables.

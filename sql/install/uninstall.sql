@@ -92,7 +92,7 @@ begin
     end if;
     for lease in select f.name, f.service, f.label, f.expires_at from fencegate.fences f where f.held order by f.name loop
         raise warning 'fence "%" is still held%, and its holder loses the lease', lease.name,
-            coalesce(' by ' || lease.label, ' by a lock in ' || nullif(lease.service, 'postgres'), '');
+            coalesce(' by ' || nullif(lease.label, ''), ' by a lock in ' || nullif(lease.service, 'postgres'), '');
     end loop;
 
     -- They would refuse to drop the triggers of their tables.

@@ -26,6 +26,9 @@ async fn open() -> (Backend, Session, Terminal) {
 async fn running_job_loses_no_transaction_to_a_deadlock() {
     let (backend, mut session, terminal) = open().await;
     let token = session.acquire("f").await;
+    session
+        .must("select fencegate.acquire('g', '1h', label => '')")
+        .await;
     let mut job = backend.session().await;
     job.must("begin; select from b").await;
     let mut uninstall = terminal.start("fencegate uninstall --force");
@@ -36,8 +39,10 @@ async fn running_job_loses_no_transaction_to_a_deadlock() {
     job.must("insert into a values (1); insert into b values (1); commit")
         .await;
     assert_eq!(exit_status(&mut uninstall).await, 0, "{}", uninstall.log());
-    let warning = "fence \"f\" is still held, and its holder loses the lease";
-    assert!(uninstall.log().contains(warning), "{}", uninstall.log());
+    for fence in ["f", "g"] {
+        let warning = format!("fence \"{fence}\" is still held, and its holder loses the lease");
+        assert!(uninstall.log().contains(&warning), "{}", uninstall.log());
+    }
     // The schema does not exist.
     assert_eq!(job.enter("f", &token).await, Err("3F000".into()));
     assert_eq!(session.text(SCHEMAS).await, "0");
