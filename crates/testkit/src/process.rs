@@ -13,6 +13,9 @@ use super::reaper;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// How long a server may take to start. Six JVMs that start at once on a busy machine need over 30 seconds.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// A running child, leader of its own process group. Dropping it kills the group.
 pub struct Process {
     name: String,
@@ -163,9 +166,9 @@ impl Process {
     where
         P: Future<Output = Result<(), String>>,
     {
-        let end = Instant::now() + CONDITION_TIMEOUT;
+        let begun = Instant::now();
         let mut answer = Err("it was not asked".into());
-        while Instant::now() < end {
+        while begun.elapsed() < START_TIMEOUT {
             if let Some(status) = self.ended() {
                 return Err(self.not_ready(format!("it ended ({status})")));
             }
@@ -176,10 +179,11 @@ impl Process {
             if answer.is_ok() && self.ended().is_none() {
                 return Ok(());
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            // Frequent probes would take the processor from a server that starts slowly.
+            tokio::time::sleep(POLL_INTERVAL + begun.elapsed() / 20).await;
         }
         Err(self.not_ready(format!(
-            "not within {CONDITION_TIMEOUT:?}; the last answer was: {}",
+            "not within {START_TIMEOUT:?}; the last answer was: {}",
             answer.unwrap_err()
         )))
     }
