@@ -20,8 +20,9 @@ def acquire(path, wait):
             continue
 
 
-client = KazooClient(hosts=sys.argv[1])
-client.start()
+# Curator's session timeout. With kazoo's 10 seconds, a busy machine can end the session.
+client = KazooClient(hosts=sys.argv[1], timeout=60)
+client.start(timeout=60)
 lock = None
 for line in sys.stdin:
     command, *arguments = line.split()

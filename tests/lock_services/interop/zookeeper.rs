@@ -26,17 +26,20 @@ async fn curator_acquires_although_the_empty_queue_is_deleted_meanwhile() {
 async fn acquires_although_the_empty_queue_is_deleted_meanwhile(command: fn(&str) -> Command) {
     let server = ZooKeeper::start().await;
     let locks = ZookeeperLocks::new(&format!("zookeeper://{}", server.endpoint())).unwrap();
+    let proxy = Proxy::start(server.endpoint()).await;
+    let mut theirs = ExternalClient::start(command(&proxy.addr().to_string()));
+    // Their program may take a while to start. This lock also keeps the znodes above the queue from being
+    // deleted, because Curator creates them again only as often as its retry policy allows.
+    assert_eq!(theirs.ask("acquire /fencegate/locks/b 30").await, "acquired");
     let ours = request(Duration::ZERO);
     locks.acquire_lock(&ours).await.unwrap();
 
     // Hold back the request that creates their znode, whose name contains `lock_` or `lock-`.
-    let proxy = Proxy::start(server.endpoint()).await;
     proxy.pause_at_request(|bytes| {
         bytes
             .windows(5)
             .any(|window| window == b"lock_" || window == b"lock-")
     });
-    let mut theirs = ExternalClient::start(command(&proxy.addr().to_string()));
     theirs.tell(&format!("acquire {QUEUE_PATH} 30")).await;
     proxy.until_faults_fired().await;
     locks.release_lock(&ours.fence, &ours.owner).await.unwrap();
