@@ -13,10 +13,6 @@ async fn all_keys(client: &mut Client) -> (Vec<KeyValue>, i64) {
     (answer.take_kvs(), answer.header().unwrap().revision())
 }
 
-async fn until_all_keys(client: &mut Client, number: usize, limit: Duration) {
-    eventually(limit, async || all_keys(client).await.0.len() == number).await;
-}
-
 /// Waits until this many keys have moved to a short lease. Nothing else changes a waiter's key.
 async fn until_moved(client: &mut Client, number: usize) {
     eventually(CONDITION_TIMEOUT, async || {
@@ -51,13 +47,20 @@ async fn crowd_leaves_in_a_few_writes_and_one_round_trip() {
         acquire(number, request)
     });
     let arrival = async {
-        until_all_keys(&mut client, 2 * CROWD, CONDITION_TIMEOUT).await;
-        until_moved(&mut client, CROWD / 2).await;
-        // The waiters get the responses to these moves.
-        locks.acquire_lock(&once()).await.unwrap();
-        let (_, revision) = all_keys(&mut client).await;
-        proxy.pause_replies();
-        revision
+        // A waiter whose move seems lost revokes its lease, and queues again. So wait until nobody writes.
+        loop {
+            until_moved(&mut client, CROWD / 2).await;
+            let (keys, arrived) = all_keys(&mut client).await;
+            // The waiters get the responses to their moves during these two writes.
+            let other = once();
+            locks.acquire_lock(&other).await.unwrap();
+            locks.release_lock(&other.fence, &other.owner).await.unwrap();
+            let (_, revision) = all_keys(&mut client).await;
+            if keys.len() == 2 * CROWD && revision == arrived + 2 {
+                proxy.pause_replies();
+                break revision;
+            }
+        }
     };
     let before = tokio::select! {
         revision = arrival => revision,
@@ -65,7 +68,8 @@ async fn crowd_leaves_in_a_few_writes_and_one_round_trip() {
     };
 
     // After ten seconds, writes without a response time out and make room for others.
-    until_all_keys(&mut client, CROWD + 1, Duration::from_secs(9)).await;
+    let have_left = async || all_keys(&mut client).await.0.len() == CROWD;
+    eventually(Duration::from_secs(9), have_left).await;
     let writes = all_keys(&mut client).await.1 - before;
     assert!(writes < CROWD as i64 / 4, "the crowd left in {writes} writes");
 }
