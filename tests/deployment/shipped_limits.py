@@ -75,7 +75,9 @@ def memory_limit_holds_with_all_connections(setup: Setup) -> None:
     name, url = next(iter(setup.gateways.items()))
     connections: list[HTTPSConnection] = []
     sizes = []
-    for count in (20, 100):  # The first requests also fill caches.
+    # The first requests also fill caches. The allocator's spare memory varies by megabytes, so many follow.
+    few, many = 20, 420
+    for count in (few, many):
         while len(connections) < count:
             connections.append(setup.send(url, "PUT", f"{FENCE}/records/k", "x" * 300_000))
             response = connections[-1].getresponse()
@@ -83,7 +85,7 @@ def memory_limit_holds_with_all_connections(setup: Setup) -> None:
             connections[-1].request("POST", f"{FENCE}/lease", WAIT, setup.headers)
         setup.await_waiters(count)
         sizes.append(memory_kib(setup.servers.processes[name].pid, "RssAnon"))
-    each = (sizes[1] - sizes[0]) // 80
+    each = (sizes[1] - sizes[0]) // (many - few)
     print(f"a connection needs {each} KiB")
     assert each <= stated("gateway", r"each client connection \| (\d+) KiB")
 
