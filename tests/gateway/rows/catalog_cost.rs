@@ -136,7 +136,6 @@ const CHANGES: &[&str] = &[
     "alter table invoice rename to bill",
     "alter table invoice attach partition other default",
     "alter table invoice detach partition part",
-    "create table top (like invoice) partition by list (id); alter table top attach partition invoice default",
     "create trigger late after update on part execute function touch()",
     "create rule r as on delete to invoice do also select 1",
     "create or replace function shop.touch() returns trigger language plpgsql as 'begin return new; end'",
@@ -154,12 +153,8 @@ const CHANGES: &[&str] = &[
     "select fencegate.protect('invoice', fence => 'billing')",
 ];
 
-#[tokio::test]
-async fn fingerprint_changes_with_each_dependency_and_with_nothing_else() {
-    let backend = Backend::postgres().await;
-    let mut sql = backend.session().await;
-    sql.must(DEPENDENCIES).await;
-    sql.must("set role gateway").await;
+/// Returns a query that tells whether `invoice` still has its present fingerprint.
+async fn fingerprint_check(sql: &mut Session) -> String {
     let query = sqlx::query(TABLE_QUERY)
         .bind("invoice")
         .bind("UTC")
@@ -173,10 +168,19 @@ async fn fingerprint_changes_with_each_dependency_and_with_nothing_else() {
     let fingerprint: Value = sqlx::Row::get(&row, "fingerprint");
     let [relations, types, functions] =
         ["relations", "types", "functions"].map(|name| fingerprint[name].as_str().unwrap());
-    let is_same = format!(
+    format!(
         "select fencegate.definition_hash('{relations}', '{types}', '{functions}') = '{}'",
         fingerprint["hash"]
-    );
+    )
+}
+
+#[tokio::test]
+async fn fingerprint_changes_with_each_dependency_and_with_nothing_else() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    sql.must(DEPENDENCIES).await;
+    sql.must("set role gateway").await;
+    let is_same = fingerprint_check(&mut sql).await;
     let unrelated = "insert into invoice (id) values (1); analyze invoice; alter table other add note text;
                      create temporary table scratch (); create function public.one() returns int return 1";
     for (change, expected) in CHANGES
@@ -189,4 +193,14 @@ async fn fingerprint_changes_with_each_dependency_and_with_nothing_else() {
         assert_eq!(sql.text(&is_same).await, expected, "{change}");
         sql.must("rollback").await;
     }
+
+    // From Postgres 17 on, a table with an identity column cannot become a partition.
+    sql.must("reset role; alter table invoice alter id drop identity; set role gateway")
+        .await;
+    let is_same = fingerprint_check(&mut sql).await;
+    assert_eq!(sql.text(&is_same).await, "t");
+    let attach = "create table top (like invoice) partition by list (id);
+                  alter table top attach partition invoice default";
+    sql.must(&format!("reset role; {attach}; set role gateway")).await;
+    assert_eq!(sql.text(&is_same).await, "f");
 }
