@@ -14,4 +14,4 @@ kind: Kustomization
 resources: [gateway.yaml, migrate.yaml]
 # The image of the Dockerfile, in your registry.
 images:
-  - { name: fencegate, newName: registry.example.com/fencegate, newTag: 0.3.0 }
+  - { name: fencegate, newName: registry.example.com/fencegate, newTag: 0.4.0 }
