@@ -120,10 +120,6 @@ struct RustPage;
 struct Readme;
 
 #[cfg(all(doctest, feature = "postgres-base"))]
-#[doc = include_str!("../docs/guide/scheduled-jobs.md")]
-struct ScheduledJobsPage;
-
-#[cfg(all(doctest, feature = "postgres-base"))]
 #[doc = include_str!("../docs/guide/leader-election.md")]
 struct LeaderElectionPage;
 
