@@ -8,6 +8,7 @@ import contextlib
 import os
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -123,6 +124,30 @@ bill = lambda: Invoice.objects.filter(id=7).update(paid=True)
             leader.kill()
 
 
+def test_tasks_of_an_executor(sqlalchemy_shop: Names, sql: Sql) -> None:
+    def bill(customer: int) -> None:
+        with sqlalchemy_shop["Session"].begin() as session:
+            session.get(test_sqlalchemy.Invoice, customer).paid = True
+
+    locks = fencegate.Client(sqlalchemy_shop["engine"], require_lease=True)
+    names = run(BLOCKS["python.md: Pass the lease to tasks"], locks=locks, bill=bill, customers=[7, 8])
+    names["executor"].shutdown()
+    assert sql(PAID) == [7, 8]
+
+
+def test_share() -> None:
+    billed, stop = set[str](), threading.Event()
+
+    def bill_next_invoice(tenant: str) -> None:
+        billed.add(tenant)
+        if len(billed) == 2:
+            stop.set()
+
+    code = BLOCKS["leader-election.md: Share fences among workers"]
+    run(code, locks=fencegate.Client(URL), bill_next_invoice=bill_next_invoice, stop=stop)
+    assert billed == {"tenant:7", "tenant:8"}
+
+
 def test_lock_in_redis(sql: Sql) -> None:
     code = BLOCKS["external-locks.md: Python"].replace("redis://cache", os.environ["REDIS_URL"])
     url = new_database()
@@ -169,9 +194,9 @@ def test_gateway(sqlalchemy_shop: Names) -> None:
     store = new_database()
     with Servers() as servers, psycopg.connect(store, autocommit=True) as shop:
         url = servers.gateway("url", store, "postgres", False, *servers.tables(store), "--migrate")["url"]
-        for heading in ("Python", "Python (2)", "Transactions"):
+        for heading in ("Python and Node.js", "Python and Node.js (2)", "Transactions and jobs"):
             shop.execute("truncate invoice; insert into invoice (id) values (7)")
-            names = run(BLOCKS[f"workers.md: {heading}"], url=url)
+            names = run(BLOCKS[f"rows.md: {heading}"], url=url)
             if "bill" in names:
                 asyncio.run(names["bill"]())
             assert shop.execute("select paid from invoice").fetchall() == [(True,)], heading
@@ -185,8 +210,8 @@ def test_gateway(sqlalchemy_shop: Names) -> None:
 def test_pytest_recipe(tmp_path: Path) -> None:
     files = {
         "shop.py": SQLALCHEMY_SHOP,
-        "conftest.py": BLOCKS["application-tests.md: pytest"],
-        "test_billing.py": BLOCKS["application-tests.md: pytest (2)"],
+        "conftest.py": BLOCKS["testing.md: pytest"],
+        "test_billing.py": BLOCKS["testing.md: pytest (2)"],
     }
     variables = {"DATABASE_URL": new_database(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     assert "1 passed" in run_project(tmp_path, files, "pytest", **variables)
@@ -196,7 +221,7 @@ def test_django_recipe(tmp_path: Path, fence: str) -> None:
     database = test_django.DATABASE | {"NAME": fence, "TEST": {}}
     settings = f"SECRET_KEY = 'x'\nINSTALLED_APPS = ['shop']\nDATABASES = {{'default': {database!r}}}\n"
     files = DJANGO_SHOP | {
-        "settings.py": settings + BLOCKS["application-tests.md: Django"],
-        "tests.py": BLOCKS["application-tests.md: Django (2)"],
+        "settings.py": settings + BLOCKS["testing.md: Django"],
+        "tests.py": BLOCKS["testing.md: Django (2)"],
     }
     assert "Ran 1 test" in run_project(tmp_path, files, "django test --noinput --settings=settings")

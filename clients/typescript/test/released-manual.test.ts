@@ -50,6 +50,10 @@ const EXAMPLES = {
   semaphore: `${WITH_SHOP}
     const exportAll = async (slot: string) => slot === 'export.slot-1' && pay()
     BLOCK leader-election.md: Semaphores`,
+  share: `${WITH_SHOP}
+    const shutdown = new AbortController()
+    const billNextInvoice = async (tenant: string) => tenant === 'tenant:7' && (await pay(), shutdown.abort())
+    BLOCK leader-election.md: Share fences among workers`,
   'passing a token to Express': `${WITH_SHOP}
     import { once } from 'node:events'
     import type { AddressInfo } from 'node:net'
@@ -67,11 +71,11 @@ const EXAMPLES = {
     BLOCK external-locks.md: Node.js`,
   'rows through a gateway': `// @ts-nocheck: the block gives its rows no type, so their id is unknown.
     ${WITH_GATEWAY}
-    BLOCK workers.md: Node.js`,
+    BLOCK rows.md: Python and Node.js`,
   'transaction through a gateway': `${WITH_GATEWAY}
-    BLOCK workers.md: Transactions`,
+    BLOCK rows.md: Transactions and jobs`,
 }
-const TEST_RECIPE = 'BLOCK application-tests.md: Node.js'
+const TEST_RECIPE = 'BLOCK testing.md: Node.js'
 const ONLY_TYPE_CHECKED = `${WITH_CLIENT}
     import { readFileSync } from 'node:fs'
     import { pool } from './shop.js'

@@ -27,9 +27,10 @@ pub const V0_1_12: Baseline = Baseline("0.1.12");
 pub const V0_1_13: Baseline = Baseline("0.1.13");
 pub const V0_1_14: Baseline = Baseline("0.1.14");
 pub const V0_2_0: Baseline = Baseline("0.2.0");
-pub const BASELINES: [Baseline; 16] = [
+pub const V0_3_0: Baseline = Baseline("0.3.0");
+pub const BASELINES: [Baseline; 17] = [
     V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9, V0_1_10, V0_1_11,
-    V0_1_12, V0_1_13, V0_1_14, V0_2_0,
+    V0_1_12, V0_1_13, V0_1_14, V0_2_0, V0_3_0,
 ];
 
 impl Baseline {

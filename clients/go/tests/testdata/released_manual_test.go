@@ -218,4 +218,4 @@ func bill(ctx context.Context, locks *fencegate.Client, db *sql.DB, day string, 
 	return err
 }
 
-// BLOCK application-tests.md: Go
+// BLOCK testing.md: Go

@@ -37,8 +37,8 @@ mod upgrades;
 
 use testkit::baseline::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
-    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0,
+    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0, V0_3_0,
 };
 
 /// The release whose manual is the baseline.
-const LAST_RELEASE: Baseline = V0_2_0;
+const LAST_RELEASE: Baseline = V0_3_0;

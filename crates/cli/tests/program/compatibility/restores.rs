@@ -2,7 +2,9 @@
 
 use testkit::{Postgres, Session, postgres};
 
-use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14, V0_2_0};
+use super::{
+    BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14, V0_2_0, V0_3_0,
+};
 use crate::terminal::Terminal;
 
 const MIX: &str = "a mix of two versions";
@@ -87,10 +89,14 @@ async fn clean_restore_of_each_release_is_named() {
 /// No newer object keeps `pg_restore` from dropping those of these releases.
 #[tokio::test]
 async fn clean_restore_that_leaves_no_mix_is_migrated() {
-    for baseline in [V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14, V0_2_0] {
+    for baseline in [V0_1_8, V0_1_9, V0_1_10, V0_1_11, V0_1_14, V0_2_0, V0_3_0] {
         let (_server, mut session, terminal) = restore_after_upgrade(baseline, "").await;
-        // The jobs of that dump have never used their tokens, which is a warning.
-        let status = if baseline == V0_2_0 { 3 } else { 0 };
+        // The jobs of these dumps have never used their tokens, which is a warning.
+        let status = if [V0_2_0, V0_3_0].contains(&baseline) {
+            3
+        } else {
+            0
+        };
         terminal.run(&format!(
             "fencegate migrate && (fencegate doctor; test $? = {status}) && {NEW_JOB}"
         ));

@@ -12,7 +12,7 @@ use crate::database_url::with_database_url;
 macro_rules! include_block {
     ($file:literal) => {
         include!(concat!(
-            "../../../../../tests/compatibility/0.2.0/manual/rust/",
+            "../../../../../tests/compatibility/0.3.0/manual/rust/",
             $file
         ));
     };
@@ -204,6 +204,24 @@ mod semaphore {
         export(&shop.locks).await.unwrap();
         let free = "select name from fencegate.fences where not held and number > 0";
         assert_eq!(shop.operator.text(free).await, "export.slot-1");
+    }
+}
+
+mod share {
+    include_block!("share.rs");
+
+    #[tokio::test]
+    async fn only_worker_bills_every_tenant() {
+        let mut shop = super::Shop::open().await;
+        let tenants = "
+            create table tenant (id, billed) as values (7, false), (8, false);
+            create procedure bill_tenant(fence text) language sql
+                as $$update tenant set billed = true where 'tenant:' || id = fence$$";
+        shop.operator.must(tenants).await;
+        tokio::select! {
+            stopped = serve(shop.locks.clone(), shop.pool.clone()) => panic!("{stopped:?}"),
+            () = shop.operator.until("select bool_and(billed) from tenant") => {}
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use testkit::{Postgres, Session};
 
 use super::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
-    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0,
+    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14, V0_2_0, V0_3_0,
 };
 use crate::terminal::{Terminal, json};
 
@@ -60,6 +60,7 @@ fn sqlite_file_is_opened() {
         (V0_1_13, [1799077179806539, 1799077179855806]),
         (V0_1_14, [1799155257724650, 1799155257740598]),
         (V0_2_0, [1799423188742135, 1799423188745878]),
+        (V0_3_0, [1799539228321415, 1799539228348256]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -155,6 +156,11 @@ async fn fifteenth_postgres_database_is_opened() {
 #[tokio::test]
 async fn sixteenth_postgres_database_is_opened() {
     check_database(V0_2_0, "nightly", 1, [1799423185357167, 1799423185365581]).await;
+}
+
+#[tokio::test]
+async fn seventeenth_postgres_database_is_opened() {
+    check_database(V0_3_0, "nightly", 1, [1799539216921593, 1799539216977679]).await;
 }
 
 #[tokio::test]

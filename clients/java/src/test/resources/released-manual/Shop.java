@@ -202,7 +202,7 @@ public class Shop {
     var address = URI.create(System.getenv("LOCKS_URL")).getAuthority();
     var curator = CuratorFrameworkFactory.newClient(address, new RetryNTimes(20, 200));
     curator.start();
-    // BLOCK external-locks.md: Curator
+    // BLOCK external-locks.md: Java (2)
   }
 
   // The remaining blocks need a Spring application, and are only compiled.
@@ -216,5 +216,5 @@ public class Shop {
     // BLOCK java.md: Spring Batch and Liquibase
   }
 
-  // BLOCK application-tests.md: Spring
+  // BLOCK testing.md: Spring
 }
