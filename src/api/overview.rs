@@ -51,7 +51,6 @@ pub struct Overview {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub protected_tables: Vec<ProtectedTable>,
     /// The number of those tables, including those beyond the limit.
-    #[serde(default)]
     pub protected_table_count: u64,
     /// The latest write that a protected table has refused, however long ago. The query does not filter it.
     /// Absent if there is none among the tables that the client may see.

@@ -651,7 +651,6 @@ pub struct LostProtection {
     /// Its fence; null if a column names the fence of each row, and in optional mode.
     pub fence: Option<String>,
     /// A code for the problem, such as `trigger-changed`. Later versions may add codes.
-    #[serde(default)]
     pub cause: String,
     /// What has happened to the protection.
     pub problem: String,
