@@ -235,7 +235,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--table", type=Path, help="another table")
     parser.add_argument("--only", default="", metavar="TEXT", help="the situations with this in their title")
-    parser.add_argument("--without", type=Path, metavar="TABLE", help="a table to leave out")
     parser.add_argument("clients", nargs=argparse.REMAINDER, help="their names, or the command of an adapter")
     options = parser.parse_args()
     if "DATABASE_URL" not in os.environ:
@@ -246,7 +245,6 @@ def main() -> int:
         test
         for client, adapter in adapters.items()
         for table in tables_of(client, options.table)
-        if not (options.without and table.samefile(options.without))
         for title, *steps in situations(table)
         for test in tests_of(client, adapter, title, steps)
         if options.only in test.title and applies_to(client, steps)
