@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 127;
+    revision constant int := 129;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -161,7 +161,9 @@ create or replace function fencegate.schema_objects()
     language sql stable set search_path = pg_catalog, pg_temp set jit = off
 as $$
     with own (name, parameters) as (values
-        -- A migration drops this one.
+        -- Migrations drop these.
+        ('protection_problems', 'tables'),
+        ('reached_source', 'source,relation'),
         ('use_token', 'token'),
         ('acquire', 'fence,ttl,label,nonce,over,once'),
         ('acquire_as_owner', 'fence,ttl,label,nonce,over,once'),
@@ -348,14 +350,12 @@ as $$
         ('protected_schema', null),
         ('protected_table', null),
         ('protection_of', 'target'),
-        ('protection_problems', 'tables'),
         ('protection_remedies', ''),
         ('protections', ''),
         ('prune_history', 'fence,outcome,all_fences'),
         ('prune_rejections', 'keep'),
         ('prune_runs', 'fence'),
         ('prune_sessions', ''),
-        ('reached_source', 'source,relation'),
         ('read_fence', 'fence'),
         ('recent_runs', 'job_name,is_scheduled'),
         ('recent_times', 'fence'),
@@ -1429,6 +1429,16 @@ $file$)
 -- This function gains a column, which `create or replace` cannot add. No client calls it.
 drop function if exists fencegate.examine_protections(oid[]);
 $file$)
+,(20270110000300, 'drop unused functions',
+  'f01252d75eea485397b2856a4eb0e6999c3934e2916d121d3df21e6bae01815ccf7c9bbcc2f7ee14d0bae5a9f4ccd765', $file$
+-- In 0.2.0, the body of this function depends on protection_problems. Dropping it would take the user's views
+-- and grants along, so it is emptied. It gets its body later in this transaction.
+create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
+    language sql as 'select null, null where false';
+
+-- Only the gateways and the CLI of 0.2.0 call these functions.
+drop function if exists fencegate.protection_problems(oid[]), fencegate.reached_source(text, oid);
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1455,7 +1465,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 127$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 129$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -6713,15 +6723,6 @@ end;
 $$;
 $file$;
 
--- sql/protections/protection_problems.sql
-execute $file$
--- Only for the CLI of 0.2.0, during a rolling upgrade.
-create or replace function fencegate.protection_problems(tables oid[])
-    returns table (relation oid, protected_table text, problem text)
-    language sql stable set search_path = pg_catalog, pg_temp
-as $$ select d.relation, d.protected_table, d.problem from fencegate.diagnose_protections(tables) d $$;
-$file$;
-
 -- sql/protections/require_tables_in.sql
 execute $file$
 -- Fails unless this session's role owns a table in the schema, or may create one there. Only such a role
@@ -7897,87 +7898,6 @@ create or replace function fencegate.key_text(value anyelement) returns text
 as $$
 begin
     return value::text;
-end;
-$$;
-$file$;
-
--- sql/rows/reached_source.sql
-execute $file$
--- Only for the gateways of 0.2.0, during a rolling upgrade.
---
--- Returns the bodies of the user's functions that may run for a request, as one text. The request calls a
--- function with the body `source`, or writes the table `relation`. The gateway searches the result for
--- statements that change a session.
---
--- Postgres does not record what a body calls or writes, so this matches names, in any schema. A body too
--- many costs only a reset of the session.
-create or replace function fencegate.reached_source(source text, relation oid) returns text
-    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off set enable_seqscan = off
-    set plan_cache_mode = force_generic_plan
-as $$
-declare
-    identifier constant text := '(?:"([^"]+)"|((?:\w|[^[:ascii:]])+))';
-    write_target constant text := '\m(?:into|update|delete\s+from|truncate(?:\s+table)?)\s+(?:only\s+)?'
-                                  || '(?:' || identifier || '\s*\.\s*)?' || identifier;
-    -- Each round examines the bodies and tables that the previous one has found.
-    new_source text collate "C" := source;
-    new_tables oid[] := array_remove(array[relation], null);
-    new_functions oid[];
-    seen_tables oid[] := '{}';
-    seen_functions oid[] := '{}';
-    all_source text;
-begin
-    while new_source is not null or new_tables <> '{}' loop
-        -- A trigger may get the name of its setting as an argument. In `tgargs`, each ends with a zero byte.
-        all_source := concat_ws(' ', all_source, new_source, (
-            select string_agg(format('set_config(%L', argument), ' ')
-              from pg_trigger t, string_to_table(encode(t.tgargs, 'escape'), '\000') argument
-             where t.tgrelid = any (new_tables) and t.tgnargs > 0 and t.tgname !~ '^fencegate_'
-               and (select p.prosrc ~* 'set_config' from pg_proc p where p.oid = t.tgfoid)));
-        seen_tables := seen_tables || new_tables;
-        -- A table calls functions from its triggers, defaults, constraints, policies and rules.
-        new_functions := array(
-            select p.oid from pg_proc p where p.proname = any (array(
-                select unnest(array[called[1], lower(called[2])])::name
-                  from regexp_matches(new_source, identifier || '\s*\(', 'g') called))
-            union
-            select t.tgfoid from pg_trigger t where t.tgrelid = any (new_tables)
-            union
-            select used.refobjid
-              from pg_depend part join pg_depend used using (classid, objid)
-             where part.refclassid = 'pg_class'::regclass and part.refobjid = any (new_tables)
-               and part.classid = any ('{pg_attrdef, pg_constraint, pg_policy, pg_rewrite}'::regclass[])
-               and part.deptype <> 'n' and used.refclassid = 'pg_proc'::regclass
-            except
-            select unnest(seen_functions));
-        seen_functions := seen_functions || new_functions;
-        -- A write also reaches a table's children, the tables in its rules, and those that cascade from it.
-        new_tables := array(
-            select c.oid from pg_class c where c.relname = any (array(
-                select unnest(array[target[3], lower(target[4])])::name
-                  from regexp_matches(new_source, write_target, 'gi') target))
-            union
-            select i.inhrelid from pg_inherits i where i.inhparent = any (new_tables)
-            union
-            select d.refobjid from pg_depend d
-             where d.classid = 'pg_rewrite'::regclass and d.refclassid = 'pg_class'::regclass
-               and d.objid = any (array(select r.oid from pg_rewrite r where r.ev_class = any (new_tables)))
-            union
-            select t.tgconstrrelid from pg_trigger t
-             where t.tgrelid = any (new_tables) and t.tgisinternal
-               and t.tgfoid::regproc::text ~ '^"RI_FKey_(cascade|setnull|setdefault)_'
-            except
-            select unnest(seen_tables));
-        -- Printing a parsed body locks its tables, so only those are printed that call `set_config`, whose
-        -- OID is 2078.
-        select string_agg(case when p.prosqlbody::text ~ ':funcid 2078 ' then pg_get_function_sqlbody(p.oid)
-                               else p.prosrc end, ' ')
-          into new_source
-          from pg_proc p
-         where p.oid = any (new_functions)
-           and p.pronamespace not in ('pg_catalog'::regnamespace, 'fencegate'::regnamespace);
-    end loop;
-    return all_source;
 end;
 $$;
 $file$;
@@ -10377,7 +10297,6 @@ grant execute on function
     fencegate.protect_flags(text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.diagnose_protections(oid[]),
-    fencegate.protection_problems(oid[]),
     fencegate.protection_remedies(),
     fencegate.lost_protections(),
     fencegate.protections(),
@@ -10440,7 +10359,6 @@ grant execute on function
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
-    fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
     fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),

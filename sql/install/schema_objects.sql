@@ -9,7 +9,9 @@ create or replace function fencegate.schema_objects()
     language sql stable set search_path = pg_catalog, pg_temp set jit = off
 as $$
     with own (name, parameters) as (values
-        -- A migration drops this one.
+        -- Migrations drop these.
+        ('protection_problems', 'tables'),
+        ('reached_source', 'source,relation'),
         ('use_token', 'token'),
         @objects
     ), present as materialized (

@@ -18,7 +18,6 @@ grant execute on function
     fencegate.protect_flags(text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.diagnose_protections(oid[]),
-    fencegate.protection_problems(oid[]),
     fencegate.protection_remedies(),
     fencegate.lost_protections(),
     fencegate.protections(),

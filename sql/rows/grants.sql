@@ -9,7 +9,6 @@ grant execute on function
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
-    fencegate.reached_source(text, oid),
     fencegate.reject_request(text, text[]),
     fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
