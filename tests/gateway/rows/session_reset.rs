@@ -6,7 +6,7 @@ use fencegate_gateway::http::Config;
 use serde_json::{Value, json};
 use testkit::{Backend, PgBouncer, Session, gateway::HttpClient};
 
-use super::serve;
+use super::{ServedTables, serve};
 
 /// `probe` describes its session. `litter` changes all of that, and its deferred trigger needs the changes.
 const FUNCTIONS: &str = "
@@ -168,6 +168,41 @@ async fn deferred_trigger_runs_as_it_does_in_psql() {
     }
     let children = "select string_agg(name, ' ' order by name) from child";
     assert_eq!(sql.text(children).await, "direct pooled");
+}
+
+/// The trigger of `shipment` must not run before that of `sale` has added the lines.
+#[tokio::test]
+async fn deferred_trigger_that_another_one_causes_sees_all_of_its_work() {
+    let create = "
+        create table sale (id int primary key, number text);
+        create table shipment (id int); create table line (shipment int); create table outbox (lines int);
+        create function ship() returns trigger language plpgsql as $$ begin
+            insert into shipment values (new.id);
+            insert into line values (new.id), (new.id);
+            update sale set number = 'S' || id where id = new.id;
+            return null;
+        end $$;
+        create function announce() returns trigger language plpgsql as $$ begin
+            insert into outbox select count(*) from line where shipment = new.id;
+            return null;
+        end $$;
+        create constraint trigger ship after insert on sale initially deferred
+            for each row execute function ship();
+        create constraint trigger announce after insert on shipment initially deferred
+            for each row execute function announce();
+        create function sell(id int) returns void language sql as 'insert into sale values (id)'";
+    let mut served =
+        ServedTables::with_functions(&[create], &["sale:fence=billing"], &["sell:fence=billing"]).await;
+    let requests = r#"
+        POST billing/functions/sell | token: $t | idempotency-key: k | {"id": 1} -> 204
+        POST billing/tables/sale | token: $t | idempotency-key: k | prefer: return=representation | {"id": 2}
+        -> 201 | {"number": "S2"}
+        POST billing/tables/sale | token: $t | [{"id": 3}] -> 201
+        POST billing/tables/sale | token: $t | prefer: return=representation | [{"id": 4}]
+        -> 201 | [{"number": "S4"}]
+    "#;
+    served.as_holder(requests).await;
+    assert_eq!(served.rows("outbox").await, "(2) (2) (2) (2)");
 }
 
 /// PL/pgSQL remembers the row type of the table, and a new table of the same name has another one.

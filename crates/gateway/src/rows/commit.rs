@@ -1,12 +1,13 @@
-//! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
-//! changed, stores the response under the idempotency key, and resets the session if needed.
+//! The commit of a request. The same round trip reads the rows that triggers may have changed, after the
+//! deferred triggers of their tables. It also stores the response under the idempotency key, and resets the
+//! session if needed.
 //!
 //! A result can still have an outdated version if a deferred trigger of another table changes its row.
 
 use fencegate::internal::database::postgres::column;
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
-use super::{FIRE_DEFERRED_TRIGGERS, Reread, Rereads, RowWriter, classify, failure::malformed_result};
+use super::{Reread, Rereads, RowWriter, classify, failure::malformed_result, set_immediate};
 use crate::{
     request::{
         idempotency::{RequestKey, ResponseSql, join_bodies, send_body},
@@ -35,16 +36,19 @@ impl RowWriter<'_> {
         {
             // The commit's own statement could not see all rows.
             let rereads = std::mem::take(&mut self.rereads);
-            let fired = self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await;
-            fired.map_err(classify)?;
+            let triggers = deferrable_triggers(&rereads);
+            self.fire_deferred(triggers).await.map_err(classify)?;
             Box::pin(self.read_rows_again(&rereads, written))
                 .await
                 .map_err(classify)?;
         }
         let last = self.last_statement(key, written).await?;
-        let fires_triggers = last.is_some() || self.written_bulk.is_some();
-        let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
-        statements.extend(last.as_deref());
+        // A failed commit would take the savepoints along, with which a bulk write finds the rejected row.
+        let deferred = match &self.written_bulk {
+            Some(bulk) => set_immediate(bulk.deferrable_constraints()),
+            None => set_immediate(deferrable_triggers(&self.rereads)),
+        };
+        let statements = Vec::from_iter(deferred.as_deref().into_iter().chain(last.as_deref()));
         match self.session.commit(&statements).await {
             Ok(_) if self.rereads.is_empty() => Ok(()),
             Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),
@@ -75,7 +79,7 @@ impl RowWriter<'_> {
         }
     }
 
-    fn is_of_other_caller(&self, reread: &Reread) -> bool {
+    fn is_of_other_caller(&self, reread: &Reread<'_>) -> bool {
         reread.caller.is_some() && reread.caller.as_ref() != self.session.caller()
     }
 
@@ -144,10 +148,15 @@ impl RowWriter<'_> {
     }
 }
 
+fn deferrable_triggers<'a>(rereads: &Rereads<'a>) -> Vec<&'a String> {
+    let rereads = rereads.values();
+    rereads.flat_map(|reread| reread.deferrable_triggers).collect()
+}
+
 /// Returns two SQL expressions: an array with the final version of each operation, and the body of a row that
 /// is read again.
 fn reread_results<'a>(
-    rereads: impl Iterator<Item = &'a Reread>,
+    rereads: impl Iterator<Item = &'a Reread<'a>>,
     written: &[WriteResult],
 ) -> (String, &'a str) {
     let mut versions = column(written, |result| {

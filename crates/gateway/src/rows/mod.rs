@@ -37,9 +37,10 @@ pub(crate) mod table;
 mod types;
 mod whole_number;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fencegate::internal::api::store_types::RowKey;
+use sqlx::AssertSqlSafe;
 
 pub(crate) use self::{
     batch::RowBatches,
@@ -63,9 +64,6 @@ use crate::request::{
 };
 use crate::store::{Operation, Transaction};
 
-/// Runs deferred constraints and triggers now, so that later statements see their effects.
-const FIRE_DEFERRED_TRIGGERS: &str = "set constraints all immediate";
-
 /// Writes the rows of one transaction, calls its functions, and commits. After an error the caller rolls
 /// back.
 pub(crate) struct RowWriter<'a> {
@@ -88,16 +86,18 @@ pub(crate) struct RowWriter<'a> {
 }
 
 /// The reread for the last write of each row, keyed by table and row key.
-type Rereads<'a> = BTreeMap<(&'a str, RowKey), Reread>;
+type Rereads<'a> = BTreeMap<(&'a str, RowKey), Reread<'a>>;
 
 /// SQL expressions without parameters that read a written row again, after triggers and function calls. They
 /// are null if the row is gone. They reject the request if the table has late effects, and the row has moved
 /// to another fence.
-struct Reread {
+struct Reread<'a> {
     /// The index of the operation.
     index: usize,
     /// For whom the row was written. A policy may hide it from the transaction's other callers.
     caller: Option<Caller>,
+    /// The triggers of the row's table that have to run first.
+    deferrable_triggers: &'a [String],
     version: String,
     json: Option<String>,
 }
@@ -157,6 +157,25 @@ impl<'a> RowWriter<'a> {
         }
         Ok(())
     }
+
+    /// Runs these deferred constraints and triggers now: see [`set_immediate`].
+    async fn fire_deferred(&mut self, names: impl IntoIterator<Item = &String>) -> Result<(), sqlx::Error> {
+        if let Some(statement) = set_immediate(names) {
+            let query = sqlx::query(AssertSqlSafe(statement)).persistent(false);
+            self.session.fetch(query).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the statement that runs these deferred constraints and triggers now, if there are any:
+/// `set constraints public.balance, public.number immediate`.
+///
+/// All others must wait for the commit, as they do in psql. After `set constraints all immediate`, they would
+/// run in the middle of a trigger that writes their table, and see half of its work.
+fn set_immediate<'n>(names: impl IntoIterator<Item = &'n String>) -> Option<String> {
+    let names = Vec::from_iter(BTreeSet::from_iter(names.into_iter().map(String::as_str)));
+    (!names.is_empty()).then(|| format!("set constraints {} immediate", names.join(", ")))
 }
 
 /// Returns whether there are several operations, and one of them can write more than its own row.

@@ -211,7 +211,7 @@ impl<'a> RowWriter<'a> {
         ))
     }
 
-    fn reread(&self, scope: Scope<'a>, index: usize, key: &RowKey) -> Result<Reread, RowError> {
+    fn reread(&self, scope: Scope<'a>, index: usize, key: &RowKey) -> Result<Reread<'a>, RowError> {
         let mut sql = StatementBuilder::with_literals(scope);
         let table = &scope.table.identifier;
         let has_key = sql.has_key(&scope.key(key)?);
@@ -232,6 +232,7 @@ impl<'a> RowWriter<'a> {
                 .caller()
                 .filter(|_| scope.table.has_row_security)
                 .cloned(),
+            deferrable_triggers: &scope.table.deferrable_triggers,
             version: select(ROW_VERSION),
             json: self.transaction.returns_rows.then(json),
         })

@@ -11,7 +11,7 @@ use fencegate::internal::database::SqlState;
 use super::{BEGIN_STATEMENT, Bulk, BulkError, in_row};
 use crate::{
     request::statement::RequestRejection,
-    rows::{FIRE_DEFERRED_TRIGGERS, RowWriter, failure},
+    rows::{RowWriter, failure},
     store::StoreError,
 };
 
@@ -90,10 +90,10 @@ impl<'a> RowWriter<'a> {
         let first = bulk.next_source(indexes).await.ok()?;
         let write = async {
             self.write_rows(bulk, indexes, first).await?;
-            Ok(self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?)
+            Ok(self.fire_deferred(bulk.deferrable_constraints()).await?)
         };
         match write.await {
-            Ok(_) => Some(Replay::Written),
+            Ok(()) => Some(Replay::Written),
             Err(BulkError::Postgres(own)) if failure::is_same(&own, error) => Some(Replay::SameError),
             Err(BulkError::Postgres(own)) if failure::is_about_values(&own) => Some(Replay::OtherError),
             Err(_) => None,

@@ -27,7 +27,7 @@ use self::{
     statement::{BulkStatement, RESET_CONFLICTS},
 };
 use super::{
-    Definitions, FIRE_DEFERRED_TRIGGERS, RowWriter,
+    Definitions, RowWriter,
     builder::{ROW_JSON, Scope, StatementBuilder, at_most},
     defaults,
     generated_fence::{FenceInputs, OmittedInput},
@@ -167,7 +167,7 @@ impl<'a> RowWriter<'a> {
             source = bulk.next_source(next).await.map_err(BulkError::Value)?;
         }
         let rows = if bulk.needs_keys {
-            self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?;
+            self.fire_deferred(&bulk.scope.table.deferrable_triggers).await?;
             self.read_again(bulk.scope, keys).await?
         } else {
             None
@@ -246,6 +246,10 @@ impl<'a> RowWriter<'a> {
 }
 
 impl<'a> Bulk<'a> {
+    pub(super) fn deferrable_constraints(&self) -> &'a [String] {
+        &self.scope.table.deferrable_constraints
+    }
+
     fn is_upsert(&self) -> bool {
         self.operation.resolution == Some(Resolution::Merge)
     }
