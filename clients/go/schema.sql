@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 129;
+    revision constant int := 130;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -420,6 +420,7 @@ as $$
         ('scheduled_time', 'written'),
         ('schema_objects', ''),
         ('server_run', ''),
+        ('session_setting_names', 'is_pooled'),
         ('setup_warnings', ''),
         ('share', 'slot,total,held,candidates'),
         ('shorten', 'content,max_length'),
@@ -1465,7 +1466,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 129$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 130$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -7993,20 +7994,56 @@ $file$;
 -- sql/rows/save_session.sql
 execute $file$
 -- Stores what fencegate.reset_session restores: the role, and the settings that a pooler, a login trigger or
--- the gateway has made. The gateway calls this before a request sets anything. It is slow, so it does nothing
--- if the session has its settings stored already.
+-- the gateway has made. The gateway calls this before a request sets anything.
 --
--- Only a pooler or a login trigger can have made a custom setting that `reset all` would remove.
+-- Finding the names is slow, so a session does that once. A pooler sets other values for each of its clients,
+-- so each pooled request reads the values again.
 create or replace function fencegate.save_session(is_pooled boolean) returns void
+    language plpgsql volatile
+as $$
+declare
+    -- Pairs of a name and a value.
+    saved text[] := nullif(pg_catalog.current_setting('fencegate.session_settings', true), '');
+    names text[] := saved[:][1:1];
+    setting text;
+    value text;
+begin
+    if saved is null then
+        names := fencegate.session_setting_names(is_pooled);
+    elsif not is_pooled then
+        return;
+    else
+        -- PgBouncer may first set these for a later client. Store them only if they differ from their
+        -- defaults, because a restored default would hide the server's next reload.
+        foreach setting in array '{search_path, IntervalStyle, default_transaction_read_only}'::text[] loop
+            continue when setting = any (names);
+            value := pg_catalog.current_setting(setting);
+            if value <> pg_catalog.set_config(setting, null, true) then
+                value := pg_catalog.set_config(setting, value, true);
+                names := array[setting] || names;
+            end if;
+        end loop;
+    end if;
+    saved := '{}';
+    foreach setting in array names loop
+        saved := saved || array[[setting, pg_catalog.current_setting(setting)]];
+    end loop;
+    value := pg_catalog.set_config('fencegate.session_settings', saved::text, false);
+end;
+$$;
+$file$;
+
+-- sql/rows/session_setting_names.sql
+execute $file$
+-- Returns the settings of this session that `reset all` would remove, followed by the two that hold its roles.
+-- Only a pooler or a login trigger can have made a custom setting.
+create or replace function fencegate.session_setting_names(is_pooled boolean) returns text[]
     language plpgsql volatile
 as $$
 declare
     names text[];
     custom text;
 begin
-    if pg_catalog.current_setting('fencegate.session_settings', true) <> '' then
-        return;
-    end if;
     names := array(select name from pg_catalog.pg_settings
                     where source = 'session' and name !~ '^transaction_(isolation|read_only|deferrable)$');
     if is_pooled or exists (select from pg_catalog.pg_event_trigger where evtevent = 'login') then
@@ -8026,10 +8063,7 @@ begin
         end loop;
     end if;
     -- The roles come last, because they may lack the privileges for the other settings.
-    perform pg_catalog.set_config(
-                'fencegate.session_settings',
-                pg_catalog.array_agg(array[name, pg_catalog.current_setting(name)] order by place)::text, false)
-       from pg_catalog.unnest(names || '{session_authorization, role}') with ordinality s (name, place);
+    return names || '{session_authorization, role}';
 end;
 $$;
 $file$;
@@ -10364,6 +10398,7 @@ grant execute on function
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
     fencegate.save_session(boolean),
+    fencegate.session_setting_names(boolean),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),

@@ -14,6 +14,7 @@ grant execute on function
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
     fencegate.save_session(boolean),
+    fencegate.session_setting_names(boolean),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),

@@ -1,40 +1,38 @@
 -- Stores what fencegate.reset_session restores: the role, and the settings that a pooler, a login trigger or
--- the gateway has made. The gateway calls this before a request sets anything. It is slow, so it does nothing
--- if the session has its settings stored already.
+-- the gateway has made. The gateway calls this before a request sets anything.
 --
--- Only a pooler or a login trigger can have made a custom setting that `reset all` would remove.
+-- Finding the names is slow, so a session does that once. A pooler sets other values for each of its clients,
+-- so each pooled request reads the values again.
 create or replace function fencegate.save_session(is_pooled boolean) returns void
     language plpgsql volatile
 as $$
 declare
-    names text[];
-    custom text;
+    -- Pairs of a name and a value.
+    saved text[] := nullif(pg_catalog.current_setting('fencegate.session_settings', true), '');
+    names text[] := saved[:][1:1];
+    setting text;
+    value text;
 begin
-    if pg_catalog.current_setting('fencegate.session_settings', true) <> '' then
+    if saved is null then
+        names := fencegate.session_setting_names(is_pooled);
+    elsif not is_pooled then
         return;
-    end if;
-    names := array(select name from pg_catalog.pg_settings
-                    where source = 'session' and name !~ '^transaction_(isolation|read_only|deferrable)$');
-    if is_pooled or exists (select from pg_catalog.pg_event_trigger where evtevent = 'login') then
-        for custom in select name from fencegate.custom_setting_names() name loop
-            -- A value from the role, the database or the server's file outlasts the reset, so leave it out.
-            -- Only a trial shows that, and the exception undoes the trial.
-            begin
-                if pg_catalog.current_setting(custom, true) <> '' then
-                    if pg_catalog.current_setting(custom) <> pg_catalog.set_config(custom, null, true) then
-                        names := names || custom;
-                    end if;
-                    raise no_data_found;
-                end if;
-            exception when no_data_found or insufficient_privilege or cant_change_runtime_param then
-                null;
-            end;
+    else
+        -- PgBouncer may first set these for a later client. Store them only if they differ from their
+        -- defaults, because a restored default would hide the server's next reload.
+        foreach setting in array '{search_path, IntervalStyle, default_transaction_read_only}'::text[] loop
+            continue when setting = any (names);
+            value := pg_catalog.current_setting(setting);
+            if value <> pg_catalog.set_config(setting, null, true) then
+                value := pg_catalog.set_config(setting, value, true);
+                names := array[setting] || names;
+            end if;
         end loop;
     end if;
-    -- The roles come last, because they may lack the privileges for the other settings.
-    perform pg_catalog.set_config(
-                'fencegate.session_settings',
-                pg_catalog.array_agg(array[name, pg_catalog.current_setting(name)] order by place)::text, false)
-       from pg_catalog.unnest(names || '{session_authorization, role}') with ordinality s (name, place);
+    saved := '{}';
+    foreach setting in array names loop
+        saved := saved || array[[setting, pg_catalog.current_setting(setting)]];
+    end loop;
+    value := pg_catalog.set_config('fencegate.session_settings', saved::text, false);
 end;
 $$;

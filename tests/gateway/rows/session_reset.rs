@@ -141,6 +141,30 @@ async fn pooled_session_keeps_a_custom_setting_that_a_function_reads() {
     }
 }
 
+/// PgBouncer 1.26 sends these statements when a session passes to a client with another search path.
+#[tokio::test]
+async fn pooled_session_keeps_the_search_path_of_its_present_client() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    let create = "
+        create table payment (); create schema staging create table payment ();
+        create function pay(tenant text) returns void language plpgsql
+            as 'begin insert into payment default values; set search_path = nowhere; end'";
+    sql.must(create).await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    let client = gateway(&pooler.url(), &["pay"]).await;
+    let token = client.acquire_for("london", "1h").await;
+    let mut other_client = Session::open(&pooler.url()).await;
+    for path in ["default", "staging, public", "public", "staging, public"] {
+        other_client.must(&format!("set search_path = {path}")).await;
+        for _ in 0..2 {
+            call(&client, "london", &token, "pay", 204).await;
+        }
+    }
+    assert_eq!(sql.must("table public.payment").await, 4);
+    assert_eq!(sql.must("table staging.payment").await, 4);
+}
+
 /// The trigger needs the call's setting, and its own foreign key must still be deferred.
 #[tokio::test]
 async fn deferred_trigger_runs_as_it_does_in_psql() {
