@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 130;
+    revision constant int := 131;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -162,9 +162,11 @@ create or replace function fencegate.schema_objects()
 as $$
     with own (name, parameters) as (values
         -- Migrations drop these.
+        ('has_definition', 'relations,types,functions,hash'),
         ('protection_problems', 'tables'),
         ('reached_source', 'source,relation'),
         ('use_token', 'token'),
+        ('was_planned_with', 'relations,types,functions,hash'),
         ('acquire', 'fence,ttl,label,nonce,over,once'),
         ('acquire_as_owner', 'fence,ttl,label,nonce,over,once'),
         ('acquire_free', 'fence,ttl,label,nonce,over,takes_turns'),
@@ -188,6 +190,7 @@ as $$
         ('begin_run_v2', 'fence,token,scheduled_for,backfill'),
         ('broken_protections', ''),
         ('cancel_delivery', 'fence,nonce,attempt'),
+        ('catalog_version', 'relations,types,functions'),
         ('check_concurrent_change', ''),
         ('check_concurrently_changed', 'relation'),
         ('check_login_hash', 'fence,hash,relation'),
@@ -199,7 +202,7 @@ as $$
         ('check_write', 'fence,relation,is_report'),
         ('claim_idempotency_key', 'key'),
         ('clock', ''),
-        ('code_version', 'relation'),
+        ('code_version', 'relation,types,functions'),
         ('complete', 'fence,token'),
         ('complete_hash', 'prefix'),
         ('complete_run', 'fence,hash'),
@@ -248,7 +251,6 @@ as $$
         ('format_time', 'at'),
         ('gap_around', 'fence,moment'),
         ('has_arrived', 'fence'),
-        ('has_definition', 'relations,types,functions,hash'),
         ('has_new_partition', 'relation'),
         ('has_optional_tables', ''),
         ('has_parent', 'relation'),
@@ -474,7 +476,6 @@ as $$
         ('wake_key', 'nonce'),
         ('wake_next', 'fence'),
         ('wanted_triggers', 'target,fence,fence_column,mode,operations'),
-        ('was_planned_with', 'relations,types,functions,hash'),
         ('was_released', 'fence,hash'),
         ('watch_job', 'fence,token'),
         ('write_record', 'token_fence,token_number,token_holder,record_key,content,record_type'),
@@ -1440,6 +1441,12 @@ create or replace function fencegate.broken_protections() returns table (protect
 -- Only the gateways and the CLI of 0.2.0 call these functions.
 drop function if exists fencegate.protection_problems(oid[]), fencegate.reached_source(text, oid);
 $file$)
+,(20270110000400, 'drop definition checks',
+  '23b5f5a1b34adae918dcb84df6f5bac3366bf15161ed897bb5eb0822878ecc847f8c8728f9d1b7c79a670e79bc6bcf0c', $file$
+-- code_version gets arguments, with which it does the work of the other two. Only the gateway calls them.
+drop function if exists fencegate.code_version(oid), fencegate.has_definition(oid[], oid[], oid[], bigint),
+                        fencegate.was_planned_with(oid[], oid[], oid[], bigint);
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1466,7 +1473,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 130$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 131$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -7633,6 +7640,49 @@ end;
 $$;
 $file$;
 
+-- sql/rows/catalog_version.sql
+execute $file$
+-- Returns a number that changes with the definition of these relations, types and functions. It is the same in
+-- every session.
+--
+-- Every change of a catalog's row gives the row a new `xmin`. An object that becomes relevant later, such as a
+-- new trigger or partition, adds a row that refers to a listed object.
+create or replace function fencegate.catalog_version(relations oid[], types oid[], functions oid[])
+    returns bigint
+    language plpgsql stable set enable_seqscan = off set plan_cache_mode = force_generic_plan set jit = off
+as $$
+declare
+    version bigint := 0;
+begin
+    if relations <> '{}' then
+        version := coalesce(pg_catalog.sum(pg_catalog.hashtext(xmin::text)), 0) from (
+            select xmin from pg_catalog.pg_class where oid = any (relations)
+             union all select xmin from pg_catalog.pg_inherits where inhparent = any (relations)
+             union all select xmin from pg_catalog.pg_inherits where inhrelid = any (relations)
+             union all select xmin from pg_catalog.pg_attribute where attrelid = any (relations) and attnum > 0
+             union all select xmin from pg_catalog.pg_attrdef where adrelid = any (relations)
+             union all select xmin from pg_catalog.pg_constraint where conrelid = any (relations)
+             union all select xmin from pg_catalog.pg_index where indrelid = any (relations)
+             union all select xmin from pg_catalog.pg_trigger where tgrelid = any (relations)
+             union all select xmin from pg_catalog.pg_policy where polrelid = any (relations)
+             union all select xmin from pg_catalog.pg_rewrite where ev_class = any (relations)
+             union all select xmin from pg_catalog.pg_statistic_ext where stxrelid = any (relations)) changed;
+    end if;
+    if types <> '{}' then
+        version := version + coalesce(pg_catalog.sum(pg_catalog.hashtext(xmin::text)), 0) from (
+            select xmin from pg_catalog.pg_type where oid = any (types)
+             union all select xmin from pg_catalog.pg_constraint where contypid = any (types)
+             union all select xmin from pg_catalog.pg_cast where castsource = any (types)) changed;
+    end if;
+    if functions <> '{}' then
+        version := version + coalesce(pg_catalog.sum(pg_catalog.hashtext(xmin::text)), 0)
+                     from pg_catalog.pg_proc where oid = any (functions);
+    end if;
+    return version;
+end;
+$$;
+$file$;
+
 -- sql/rows/claim_idempotency_key.sql
 execute $file$
 -- Returns whether a request may run under this key: no other request has claimed it, and no answer is stored.
@@ -7670,20 +7720,23 @@ $file$;
 
 -- sql/rows/code_version.sql
 execute $file$
--- Returns a number that changes with a table's own triggers, defaults and rules. It is volatile for the same
--- reason as fencegate.has_definition, and cheap enough for a statement that is planned in each request.
-create or replace function fencegate.code_version(relation oid) returns bigint
-    language plpgsql volatile
+-- Returns the present fencegate.catalog_version of a table, or of types and functions. A plain write compares it
+-- with the version for which the gateway has proved it plain.
+--
+-- It is volatile, so that it reads the catalog with a new snapshot: the statement's own may be older than a
+-- migration for whose lock it has waited.
+create or replace function fencegate.code_version(
+    relation oid, types oid[] default '{}', functions oid[] default '{}'
+) returns bigint language plpgsql volatile
 as $$
 begin
-    return coalesce(pg_catalog.sum(xmin::text::bigint), 0)
-      from (select xmin from pg_catalog.pg_trigger where tgrelid = relation
-             union all select xmin from pg_catalog.pg_attrdef where adrelid = relation
-             union all select xmin from pg_catalog.pg_rewrite where ev_class = relation) code;
+    return fencegate.catalog_version(pg_catalog.array_remove(array[relation], null), types, functions);
 end;
 $$;
 
--- fencegate.code_version when Postgres plans the statement. It is declared immutable, although it is not.
+-- fencegate.code_version when Postgres plans the statement, at no cost for its executions. It is declared
+-- immutable, although it is not. Postgres plans a statement again after each change of the table that it
+-- writes, but not after a change of that table's types and trigger functions.
 create or replace function fencegate.planned_code_version(relation oid) returns bigint
     language plpgsql immutable
 as $$
@@ -7742,9 +7795,6 @@ execute $file$
 -- cheaper than that description, which also lists the objects on which it depends: these are the arguments. A
 -- table's own OID is the first of `relations`.
 --
--- Every change of a catalog's row gives the row a new `xmin`. An object that becomes relevant later, such as a
--- new trigger or partition, adds a row that refers to a listed object.
---
 -- Names are resolved with the caller's search path, so this function must not set one.
 create or replace function fencegate.definition_hash(relations oid[], types oid[], functions oid[])
     returns bigint
@@ -7766,19 +7816,7 @@ begin
                                case when c.relkind = 'S' then has_sequence_privilege(c.oid, 'usage, update') end)
                    from pg_class c where c.oid = any (relations) and (c.oid = relations[1] or c.relkind = 'S'));
     versions := array(
-        select xmin from pg_class where oid = any (relations)
-         union all select xmin from pg_inherits where inhparent = any (relations)
-         union all select xmin from pg_inherits where inhrelid = any (relations)
-         union all select xmin from pg_attribute where attrelid = any (relations) and attnum > 0
-         union all select xmin from pg_attrdef where adrelid = any (relations)
-         union all select xmin from pg_constraint where conrelid = any (relations)
-         union all select xmin from pg_index where indrelid = any (relations)
-         union all select xmin from pg_trigger where tgrelid = any (relations)
-         union all select xmin from pg_rewrite where ev_class = any (relations)
-         union all select xmin from pg_statistic_ext where stxrelid = any (relations)
-         union all select xmin from pg_type where oid = any (user_types)
-         union all select xmin from pg_constraint where contypid = any (user_types)
-         union all select xmin from pg_enum where enumtypid = any (user_types)
+        select xmin from pg_enum where enumtypid = any (user_types)
          union all select xmin from pg_cast where oid >= first_user_oid
          union all select xmin from pg_opclass where oid >= first_user_oid
          union all select xmin from pg_extension where oid >= first_user_oid
@@ -7796,7 +7834,8 @@ begin
                                                                  where nspname = any (current_schemas(false))))
              offset 0) other
              where p.oid = any (functions));
-    return hash_array_extended(versions, hash_array_extended(facts collate "C", 0));
+    return hash_array_extended((facts || versions::text) collate "C",
+                               fencegate.catalog_version(relations, user_types, functions));
 end;
 $$;
 $file$;
@@ -7841,32 +7880,6 @@ begin
     -- For fencegate.admitted_values.
     setting := set_config('fencegate.batch', 'on', true);
     return indexes;
-end;
-$$;
-$file$;
-
--- sql/rows/has_definition.sql
-execute $file$
--- Returns whether fencegate.definition_hash still has this result. It is volatile, so that it reads the catalog
--- with a new snapshot: the statement's own may be older than a migration for whose lock it has waited.
-create or replace function fencegate.has_definition(relations oid[], types oid[], functions oid[], hash bigint)
-    returns boolean
-    language plpgsql volatile
-as $$
-begin
-    return fencegate.definition_hash(relations, types, functions) = hash;
-end;
-$$;
-
--- fencegate.has_definition when Postgres plans the statement, at no cost for its executions. It is declared
--- immutable, although it is not. Postgres plans a statement again after each change of the table that it
--- writes, but not after a change of that table's types and trigger functions.
-create or replace function fencegate.was_planned_with(relations oid[], types oid[], functions oid[], hash bigint)
-    returns boolean
-    language plpgsql immutable
-as $$
-begin
-    return fencegate.has_definition(relations, types, functions, hash);
 end;
 $$;
 $file$;
@@ -8128,6 +8141,8 @@ declare
              (?: %1$s (?:\s+ at \s+ time \s+ zone \s+ %2$s)? | timezone \( %2$s , \s* %1$s \) ) \s* ; \s* )+
          return \s+ new \s* ; \s* end \s* ;? \s* $', clock, zone);
     family oid[];
+    -- A write to a partition evaluates the partition keys of its parents, too.
+    keyed oid[];
     types oid[];
 begin
     family := array(
@@ -8136,6 +8151,7 @@ begin
              union
             select unnest(array(select i.inhrelid from pg_inherits i where i.inhparent = member.oid)) from member)
         table member);
+    keyed := family || array(select relid::oid from pg_partition_ancestors(relation));
     types := fencegate.type_parts(array(select distinct a.atttypid from pg_attribute a
                                          where a.attrelid = any (family) and a.attnum > 0));
     with trigger as (
@@ -8152,7 +8168,7 @@ begin
         select k.conbin::text, false from pg_constraint k where k.conrelid = any (family)
          union select k.conbin::text, false from pg_constraint k where k.contypid = any (types)
          union select concat(i.indexprs, i.indpred), false from pg_index i where i.indrelid = any (family)
-         union select p.partexprs::text, false from pg_partitioned_table p where p.partrelid = any (family)
+         union select p.partexprs::text, false from pg_partitioned_table p where p.partrelid = any (keyed)
          union select s.stxexprs::text, false from pg_statistic_ext s where s.stxrelid = any (family)
          union select d.adbin::text, (select a.attgenerated <> 'v' from pg_attribute a
                                        where (a.attrelid, a.attnum) = (d.adrelid, d.adnum))
@@ -8161,7 +8177,7 @@ begin
          union select condition, true from trigger
     ), operator_class (oid) as (
         select unnest(i.indclass) from pg_index i where i.indrelid = any (family)
-         union select unnest(p.partclass) from pg_partitioned_table p where p.partrelid = any (family)
+         union select unnest(p.partclass) from pg_partitioned_table p where p.partrelid = any (keyed)
          union select c.oid from pg_opclass c
                 where c.oid >= first_user_oid and c.opcdefault and c.opcintype = any (types)
     ), called (function, is_of_write, is_before_row) as (
@@ -8182,6 +8198,9 @@ begin
           from pg_class c where c.oid = any (family)
          union all
         select false, true from pg_rewrite r where r.ev_class = any (family)
+         union all
+        -- A new trigger on a partition or a child outdates no plan of a write to its parent.
+        select false, true from pg_class c where c.oid = relation and (c.relkind = 'p' or cardinality(family) > 1)
          union all
         -- A cast to another domain would run that domain's constraints.
         select tree !~ ('\{(?!(' || plain_nodes || ') )')
@@ -10384,12 +10403,12 @@ $file$;
 execute $file$
 -- The functions of this folder run with the rights of their caller.
 grant execute on function
+    fencegate.catalog_version(oid[], oid[], oid[]),
     fencegate.claim_idempotency_key(bytea),
-    fencegate.code_version(oid),
+    fencegate.code_version(oid, oid[], oid[]),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.enter_batch(text[], text[], text[]),
-    fencegate.has_definition(oid[], oid[], oid[], bigint),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
@@ -10402,8 +10421,7 @@ grant execute on function
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),
-    fencegate.value_in_utc(text, anyelement),
-    fencegate.was_planned_with(oid[], oid[], oid[], bigint)
+    fencegate.value_in_utc(text, anyelement)
 to public;
 $file$;
 

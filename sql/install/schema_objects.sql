@@ -10,9 +10,11 @@ create or replace function fencegate.schema_objects()
 as $$
     with own (name, parameters) as (values
         -- Migrations drop these.
+        ('has_definition', 'relations,types,functions,hash'),
         ('protection_problems', 'tables'),
         ('reached_source', 'source,relation'),
         ('use_token', 'token'),
+        ('was_planned_with', 'relations,types,functions,hash'),
         @objects
     ), present as materialized (
         select replace(i.type, 'statistics object', 'statistics') as kind, i.identity,

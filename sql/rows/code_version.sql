@@ -1,17 +1,20 @@
--- Returns a number that changes with a table's own triggers, defaults and rules. It is volatile for the same
--- reason as fencegate.has_definition, and cheap enough for a statement that is planned in each request.
-create or replace function fencegate.code_version(relation oid) returns bigint
-    language plpgsql volatile
+-- Returns the present fencegate.catalog_version of a table, or of types and functions. A plain write compares it
+-- with the version for which the gateway has proved it plain.
+--
+-- It is volatile, so that it reads the catalog with a new snapshot: the statement's own may be older than a
+-- migration for whose lock it has waited.
+create or replace function fencegate.code_version(
+    relation oid, types oid[] default '{}', functions oid[] default '{}'
+) returns bigint language plpgsql volatile
 as $$
 begin
-    return coalesce(pg_catalog.sum(xmin::text::bigint), 0)
-      from (select xmin from pg_catalog.pg_trigger where tgrelid = relation
-             union all select xmin from pg_catalog.pg_attrdef where adrelid = relation
-             union all select xmin from pg_catalog.pg_rewrite where ev_class = relation) code;
+    return fencegate.catalog_version(pg_catalog.array_remove(array[relation], null), types, functions);
 end;
 $$;
 
--- fencegate.code_version when Postgres plans the statement. It is declared immutable, although it is not.
+-- fencegate.code_version when Postgres plans the statement, at no cost for its executions. It is declared
+-- immutable, although it is not. Postgres plans a statement again after each change of the table that it
+-- writes, but not after a change of that table's types and trigger functions.
 create or replace function fencegate.planned_code_version(relation oid) returns bigint
     language plpgsql immutable
 as $$

@@ -2,9 +2,6 @@
 -- cheaper than that description, which also lists the objects on which it depends: these are the arguments. A
 -- table's own OID is the first of `relations`.
 --
--- Every change of a catalog's row gives the row a new `xmin`. An object that becomes relevant later, such as a
--- new trigger or partition, adds a row that refers to a listed object.
---
 -- Names are resolved with the caller's search path, so this function must not set one.
 create or replace function fencegate.definition_hash(relations oid[], types oid[], functions oid[])
     returns bigint
@@ -26,19 +23,7 @@ begin
                                case when c.relkind = 'S' then has_sequence_privilege(c.oid, 'usage, update') end)
                    from pg_class c where c.oid = any (relations) and (c.oid = relations[1] or c.relkind = 'S'));
     versions := array(
-        select xmin from pg_class where oid = any (relations)
-         union all select xmin from pg_inherits where inhparent = any (relations)
-         union all select xmin from pg_inherits where inhrelid = any (relations)
-         union all select xmin from pg_attribute where attrelid = any (relations) and attnum > 0
-         union all select xmin from pg_attrdef where adrelid = any (relations)
-         union all select xmin from pg_constraint where conrelid = any (relations)
-         union all select xmin from pg_index where indrelid = any (relations)
-         union all select xmin from pg_trigger where tgrelid = any (relations)
-         union all select xmin from pg_rewrite where ev_class = any (relations)
-         union all select xmin from pg_statistic_ext where stxrelid = any (relations)
-         union all select xmin from pg_type where oid = any (user_types)
-         union all select xmin from pg_constraint where contypid = any (user_types)
-         union all select xmin from pg_enum where enumtypid = any (user_types)
+        select xmin from pg_enum where enumtypid = any (user_types)
          union all select xmin from pg_cast where oid >= first_user_oid
          union all select xmin from pg_opclass where oid >= first_user_oid
          union all select xmin from pg_extension where oid >= first_user_oid
@@ -56,6 +41,7 @@ begin
                                                                  where nspname = any (current_schemas(false))))
              offset 0) other
              where p.oid = any (functions));
-    return hash_array_extended(versions, hash_array_extended(facts collate "C", 0));
+    return hash_array_extended((facts || versions::text) collate "C",
+                               fencegate.catalog_version(relations, user_types, functions));
 end;
 $$;

@@ -1,11 +1,11 @@
 -- The functions of this folder run with the rights of their caller.
 grant execute on function
+    fencegate.catalog_version(oid[], oid[], oid[]),
     fencegate.claim_idempotency_key(bytea),
-    fencegate.code_version(oid),
+    fencegate.code_version(oid, oid[], oid[]),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.enter_batch(text[], text[], text[]),
-    fencegate.has_definition(oid[], oid[], oid[], bigint),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
@@ -18,6 +18,5 @@ grant execute on function
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),
-    fencegate.value_in_utc(text, anyelement),
-    fencegate.was_planned_with(oid[], oid[], oid[], bigint)
+    fencegate.value_in_utc(text, anyelement)
 to public;

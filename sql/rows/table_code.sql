@@ -31,6 +31,8 @@ declare
              (?: %1$s (?:\s+ at \s+ time \s+ zone \s+ %2$s)? | timezone \( %2$s , \s* %1$s \) ) \s* ; \s* )+
          return \s+ new \s* ; \s* end \s* ;? \s* $', clock, zone);
     family oid[];
+    -- A write to a partition evaluates the partition keys of its parents, too.
+    keyed oid[];
     types oid[];
 begin
     family := array(
@@ -39,6 +41,7 @@ begin
              union
             select unnest(array(select i.inhrelid from pg_inherits i where i.inhparent = member.oid)) from member)
         table member);
+    keyed := family || array(select relid::oid from pg_partition_ancestors(relation));
     types := fencegate.type_parts(array(select distinct a.atttypid from pg_attribute a
                                          where a.attrelid = any (family) and a.attnum > 0));
     with trigger as (
@@ -55,7 +58,7 @@ begin
         select k.conbin::text, false from pg_constraint k where k.conrelid = any (family)
          union select k.conbin::text, false from pg_constraint k where k.contypid = any (types)
          union select concat(i.indexprs, i.indpred), false from pg_index i where i.indrelid = any (family)
-         union select p.partexprs::text, false from pg_partitioned_table p where p.partrelid = any (family)
+         union select p.partexprs::text, false from pg_partitioned_table p where p.partrelid = any (keyed)
          union select s.stxexprs::text, false from pg_statistic_ext s where s.stxrelid = any (family)
          union select d.adbin::text, (select a.attgenerated <> 'v' from pg_attribute a
                                        where (a.attrelid, a.attnum) = (d.adrelid, d.adnum))
@@ -64,7 +67,7 @@ begin
          union select condition, true from trigger
     ), operator_class (oid) as (
         select unnest(i.indclass) from pg_index i where i.indrelid = any (family)
-         union select unnest(p.partclass) from pg_partitioned_table p where p.partrelid = any (family)
+         union select unnest(p.partclass) from pg_partitioned_table p where p.partrelid = any (keyed)
          union select c.oid from pg_opclass c
                 where c.oid >= first_user_oid and c.opcdefault and c.opcintype = any (types)
     ), called (function, is_of_write, is_before_row) as (
@@ -85,6 +88,9 @@ begin
           from pg_class c where c.oid = any (family)
          union all
         select false, true from pg_rewrite r where r.ev_class = any (family)
+         union all
+        -- A new trigger on a partition or a child outdates no plan of a write to its parent.
+        select false, true from pg_class c where c.oid = relation and (c.relkind = 'p' or cardinality(family) > 1)
          union all
         -- A cast to another domain would run that domain's constraints.
         select tree !~ ('\{(?!(' || plain_nodes || ') )')

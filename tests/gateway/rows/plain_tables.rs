@@ -48,7 +48,8 @@ const PLAIN_TO_READ: &[&str] = &[
     "create trigger x before update on t for each row execute function pass()",
     "create trigger fencegate_x after update on t execute function pass()",
     "create trigger x before update on t for each row when (mine() > 0) execute function moddatetime(at)",
-    "create table child () inherits (t); create trigger x after update on child execute function pass()",
+    "create table child () inherits (t)",
+    "drop table t; create table t (id int) partition by hash (id)",
 ];
 
 const NOT_PLAIN: &[&str] = &[
@@ -57,6 +58,7 @@ const NOT_PLAIN: &[&str] = &[
     "alter table t add a checked",
     "alter table t add a pair[]",
     "create index on t ((id + mine()))",
+    "create table top (like t) partition by list ((id + mine())); alter table top attach partition t default",
     "create function show(mood) returns json return '1'::json;
      create cast (mood as json) with function show; alter table t add a mood",
     "alter table t enable row level security; grant select on t to reader; set local role reader",

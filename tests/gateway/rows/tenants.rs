@@ -6,6 +6,8 @@ use testkit::{
     gateway::{ClientsFile, Program},
 };
 
+use super::ServedTables;
+
 /// The trigger changes the row after the statement, so the gateway has to read it again for its version.
 const BILLING: &str = "
     create table invoice (tenant_id int, id int, amount int, changes int default 0, primary key (tenant_id, id));
@@ -142,6 +144,56 @@ async fn first_request_after_a_migration_has_its_settings() {
     assert_eq!(sql.text(rows).await, "2: 3: 4:7");
     let audited = "select count(*)::text from audit where entry like '% tenant:7 7'";
     assert_eq!(sql.text(audited).await, "2");
+}
+
+/// The new code fails without its tenant, or notes that it had none.
+#[tokio::test]
+async fn first_write_after_a_change_of_shared_code_has_its_settings() {
+    let create = "
+        create table audit (fence text);
+        create function note() returns boolean language sql
+            as $$ insert into audit values (current_setting('fencegate.fence', true)) returning true $$;
+        create domain label as text;
+        create table item (id serial primary key, label label, at timestamptz);
+        create function touch() returns trigger language plpgsql as 'begin new.at = now(); return new; end';
+        create trigger touch before insert on item for each row execute function touch()";
+    let touch = |body| {
+        format!(
+            "create or replace function touch() returns trigger language plpgsql
+                 as $$ begin {body}; return new; end $$"
+        )
+    };
+    let require_fence = "if current_setting('fencegate.fence', true) is distinct from 'billing' then
+                             raise 'no fence';
+                         end if;
+                         perform note()";
+    let mut served = ServedTables::start(&[create], &["item:fence=billing"]).await;
+    let token = served.client.acquire_for("billing", "1h").await;
+    for migration in [
+        touch("perform note()"),
+        touch(require_fence),
+        "alter domain label add constraint noted check (note()) not valid".into(),
+        "alter table item add constraint noted check (note()) not valid".into(),
+    ] {
+        for body in [r#"{"label": "a"}"#, r#"[{"label": "a"}]"#] {
+            let post = format!("POST billing/tables/item | token: $t | {body} -> 201");
+            // An unknown column makes the gateway read the definition. Postgres keeps the sixth plan.
+            let refresh = r#"POST billing/tables/item | token: $t | {"unknown": 1} -> 422"#;
+            for request in [refresh].into_iter().chain([&*post; 7]) {
+                served.client.exchange([("t", &token)], request).await;
+            }
+            served.sql.must(&migration).await;
+            served.client.exchange([("t", &token)], &post).await;
+            let fences = "select string_agg(distinct coalesce(fence, 'none'), ' ') from audit";
+            assert_eq!(served.sql.text(fences).await, "billing", "{migration}: {body}");
+            let undo = "alter domain label drop constraint if exists noted;
+                        alter table item drop constraint if exists noted; truncate audit";
+            served
+                .sql
+                .must(&format!("{}; {undo}", touch("new.at = now()")))
+                .await;
+        }
+    }
 }
 
 const REGIONS: &str = "create table region (id int primary key);

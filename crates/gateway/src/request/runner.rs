@@ -195,6 +195,11 @@ impl Runner {
                 )
                 | StoreError::Database(DatabaseError::Refused(_))
                     if Box::pin(self.catalog.current(&served)).await? != definitions => {}
+                // New code that lacks its tenant can raise any error before the statement checks for new
+                // code.
+                StoreError::Row(RowError::Constraint(_) | RowError::Forbidden(_))
+                    if request.caller(&definitions).is_none()
+                        && Box::pin(self.catalog.confirmed(&served)).await? != definitions => {}
                 _ => return Err(error),
             }
             let pause = pauses.next_pause();

@@ -52,7 +52,7 @@ pub(crate) use self::{
 };
 use self::{
     bulk::Bulk,
-    catalog::TableDefinition,
+    catalog::{DefinitionChecks, TableDefinition},
     failure::classify,
     query::{Filter, Predicate, SortColumn},
 };
@@ -131,6 +131,11 @@ impl<'a> RowWriter<'a> {
     /// Runs the further operations for this caller.
     pub(crate) async fn switch_caller(&mut self, caller: &Caller) -> Result<(), sqlx::Error> {
         self.session.switch_caller(caller).await
+    }
+
+    /// Returns the conditions that reject a write of this request if the table has changed.
+    fn definition_checks(&self, table: &'a TableDefinition) -> &'a DefinitionChecks {
+        table.sql.checks(self.session.caller().is_none())
     }
 
     /// Returns whether a written row of this table may change again before the commit.

@@ -13,6 +13,7 @@ use fencegate::internal::database::SqlState;
 use super::{
     Reread, RowWriter,
     builder::{ROW_JSON, ROW_VERSION, Scope, StatementBuilder, at_most},
+    catalog::DefinitionChecks,
     failure::{self, malformed_result},
     generated_fence::FenceInputs,
     returned_row::{self, ReturnedRow},
@@ -170,7 +171,11 @@ impl<'a> RowWriter<'a> {
                 .iter()
                 .map(|value| request.require_as_in_path(&mut sql, value)),
         );
-        let checks = all_of([sql.require_own()].into_iter().chain(checks));
+        let DefinitionChecks {
+            before_write,
+            after_write,
+        } = self.definition_checks(request.scope.table);
+        let checks = all_of([sql.require_own()].iter().chain(&checks).chain([after_write]));
         let key = if is_insert || self.needs_reread(request.scope.table) {
             format!(", {}", request.scope.table.sql.key_texts)
         } else {
@@ -185,12 +190,11 @@ impl<'a> RowWriter<'a> {
             self.enter_condition(&mut sql.parameters),
             sql.require_cached_types(),
         );
-        let table = &request.scope.table.sql.require_cached_table;
-        let conditions = format_args!("{enter} and {types} and {table} and {respelled}");
+        let conditions = format_args!("{enter} and {types} and {before_write} and {respelled}");
         let texts = format_args!(
             "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end
                          from written t),
-                      case when not ({otherwise}) then array[]::text[] end)"
+                      case when not ({after_write} and {otherwise}) then array[]::text[] end)"
         );
         let Some(key) = self.statement_key else {
             return sql.finish(format_args!(

@@ -14,6 +14,7 @@ use crate::{
     rows::{
         Definitions,
         builder::{ROW_VERSION, Scope, StatementBuilder},
+        catalog::DefinitionChecks,
         returned_row,
         row_request::{RowRequest, meets_condition},
     },
@@ -38,10 +39,9 @@ impl BatchedWrite {
         key: Option<&RequestKey<'_>>,
     ) -> Option<Self> {
         let table = definitions.table(&operation.table);
-        let definition = table.batch_checks.as_ref()?;
         let token = transaction.whole_tokens.get(&operation.fence)?;
         let request = RowRequest::new(Scope::writable(table, &operation.fence).ok()?, operation).ok()?;
-        if needs_own_checks(&request) {
+        if !table.allows_batches || needs_own_checks(&request) {
             return None;
         }
         let mut sql = StatementBuilder::with_elements(request.scope);
@@ -71,7 +71,11 @@ impl BatchedWrite {
         });
         checks.push("(select count(*) = count(distinct n) and count(*) = count(texts) from written)");
         let is_complete = RequestRejection::Incomplete.unless(&all_of(checks), "");
-        let (before_write, after_write) = (&definition.before_write, &definition.after_write);
+        let DefinitionChecks {
+            before_write,
+            after_write,
+        } = table.sql.checks(true);
+        let types = sql.require_cached_types();
         // The `case` orders the steps: the fences are entered before the table's statement triggers fire. The
         // condition on `n` is always true, but makes the planner expect one write, so that it looks up each
         // row.
@@ -81,7 +85,8 @@ impl BatchedWrite {
                   where (n > 0)::int = 1),
              {steps} written (texts, n, existed) as ({results}) {stored}
              select texts, n, existed from (select) one left join written on true
-              where (select case when not ({before_write}) or (select count(*) from request) = 0 then false
+              where (select case when not ({before_write} and {types}) then false
+                                 when (select count(*) from request) = 0 then false
                                  when {is_complete} then {after_write} end)"
         ));
         let (sql, values) = statement.into_texts();

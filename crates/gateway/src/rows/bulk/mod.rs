@@ -208,7 +208,7 @@ impl<'a> RowWriter<'a> {
         let mut sql = StatementBuilder::new(bulk.scope);
         let enter = self.enter_condition(&mut sql.parameters);
         let query = BulkStatement::new(bulk, source, target_clause, skip_check, sql)
-            .build(&enter, &defaults)
+            .build(&enter, self.definition_checks(bulk.scope.table), &defaults)
             .into_query();
         // Plan an upsert each time. A plan that was cached while the table was small would scan the whole
         // table.

@@ -9,7 +9,11 @@
 use super::{Bulk, skipped_rows::SkipCheck, source::RowSource};
 use crate::{
     request::statement::{RequestRejection, Statement, all_of},
-    rows::{builder::StatementBuilder, catalog::TableDefinition, defaults::Defaults},
+    rows::{
+        builder::StatementBuilder,
+        catalog::{DefinitionChecks, TableDefinition},
+        defaults::Defaults,
+    },
     store::Resolution,
 };
 
@@ -57,7 +61,12 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
     /// Returns the statement. It selects the number of rows that it has `written` and `updated`, and with
     /// `needs_keys` their `keys` as JSON arrays. Postgres evaluates the condition `enter` once, before it
     /// writes.
-    pub(super) fn build(mut self, enter: &str, defaults: &Defaults) -> Statement {
+    pub(super) fn build(
+        mut self,
+        enter: &str,
+        definition: &DefinitionChecks,
+        defaults: &Defaults,
+    ) -> Statement {
         let source = self.source.query(&mut self.sql);
         let update_first = self.update_first();
         let writes = if let Some(condition) = &update_first {
@@ -73,10 +82,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         } else {
             format!("written as ({})", self.insert("source", defaults))
         };
-        let mut checks = vec![
-            self.sql.require_cached_types(),
-            self.table.sql.require_cached_table.clone(),
-        ];
+        let mut checks = vec![self.sql.require_cached_types(), definition.after_write.clone()];
         if self.bulk.operation.resolution != Some(Resolution::Ignore) {
             let count = self.sql.parameters.text(self.source.count.to_string());
             checks.push(RequestRejection::Incomplete.unless(&format!("count(*) = {count}::int8"), ""));
@@ -109,8 +115,9 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
             "with source as ({source}), {writes}
              select count(*) as written, count(*) filter (where w.is_updated) + {conflicts} as updated,
                     {keys} as keys, {}
-               from written w, lateral (select {stored}) t where (select {enter})",
-            all_of(checks)
+               from written w, lateral (select {stored}) t where (select {enter} and {})",
+            all_of(checks),
+            definition.before_write
         ))
     }
 

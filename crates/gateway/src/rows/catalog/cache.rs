@@ -98,6 +98,11 @@ impl<T> Cache<T> {
         Ok(Lookup::Outdated(refresh))
     }
 
+    /// Queries whether the cached definition is current, however young it is.
+    pub(super) async fn is_current(&self, pool: &PrimaryPool, name: &str) -> Result<bool, DatabaseError> {
+        Ok(confirm(pool, self.entry(name).as_slice()).await? == [true])
+    }
+
     /// Returns the cached definition, however old it is.
     pub(super) fn last(&self, name: &str) -> Option<Arc<T>> {
         self.entry(name).map(|entry| entry.definition.clone())

@@ -8,14 +8,14 @@
     select d.relations || array(select t.typrelid from pg_type t
                                  where t.oid = any (array(select oid from used_type)) and t.typrelid <> 0)
                as relations,
-           array(select oid from used_type) as types, d.functions
+           array(select oid from used_type where oid >= 16384) as types, d.functions
       from dependency d
 )
 select (select json_agg(json) from description) as descriptions,
        (select json_build_object('relations', relations::text, 'types', types::text, 'functions', functions::text,
                                  'hash', fencegate.definition_hash(relations, types, functions),
-                                 'code_hash', case when functions <> '{}' or 16384 <= any (types)
-                                                   then fencegate.definition_hash('{}', types, functions) end)
+                                 'table_version', fencegate.catalog_version(relations[:1], '{}', '{}'),
+                                 'code_version', fencegate.catalog_version('{}', types, functions))
           from fingerprint) as fingerprint,
        (select coalesce(json_object_agg(t.oid, json_build_object(
                    'name', format_type(t.oid, -1),

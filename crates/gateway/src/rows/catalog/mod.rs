@@ -27,6 +27,7 @@ use self::{
     time_settings::TimeSettingsSource,
 };
 pub(super) use self::{
+    fragments::DefinitionChecks,
     function::{FunctionDefinition, Returns},
     table::{Column, TableDefinition, UniqueIndex, UniqueIndexKind},
 };
@@ -125,6 +126,18 @@ impl Catalog {
                 }
             }
         }
+        self.cached(served).await
+    }
+
+    /// Like [`Self::current`], but reads only those tables again whose fingerprint has changed.
+    pub(crate) async fn confirmed(&self, served: &[Served<'_>]) -> Result<Definitions, StoreError> {
+        let mut changed = Vec::new();
+        for served in served {
+            if !self.tables.is_current(&self.pool, served.name()).await? {
+                changed.push(*served);
+            }
+        }
+        self.current(&changed).await?;
         self.cached(served).await
     }
 

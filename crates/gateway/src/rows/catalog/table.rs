@@ -6,8 +6,8 @@ use fencegate::internal::text::shell_word;
 use serde::Deserialize;
 
 use super::{
-    fingerprint::{DefinitionChecks, Fingerprint},
-    fragments::{ColumnFragments, Plainness, TableFragments},
+    fingerprint::Fingerprint,
+    fragments::{ColumnFragments, TableFragments},
     internal_object,
 };
 use crate::{
@@ -43,7 +43,6 @@ pub(super) struct RelationDescription {
     deferrable_triggers: Vec<String>,
     has_plain_reads: bool,
     has_plain_writes: bool,
-    code_version: i64,
     allows_batches: bool,
     blocking_rules: Vec<String>,
     has_children: bool,
@@ -76,8 +75,8 @@ pub(in crate::rows) struct TableDefinition {
     /// Whether a read, and a write, runs no code of the user's: see `sql/rows/table_code.sql`.
     pub has_plain_reads: bool,
     pub has_plain_writes: bool,
-    /// What a batch of writes has to check. `None` if writes must not share a statement.
-    pub batch_checks: Option<DefinitionChecks>,
+    /// Whether plain writes may share a statement.
+    pub allows_batches: bool,
     /// The names of the rules that Postgres rejects in the gateway's statements, which write in a `with`.
     pub blocking_rules: Vec<String>,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
@@ -207,16 +206,14 @@ impl TableDefinition {
         let key_columns = key_columns.map(|column| (&*column.identifier, types.base(column.type_oid)));
         let allows_batches = relation.allows_batches && relation.has_plain_writes && !relation.has_citus;
         // Citus would send the checks to its workers, whose catalogs differ.
-        let plainness = Plainness {
-            of_reads: relation.has_plain_reads && !relation.has_citus,
-            of_writes: (relation.has_plain_writes && !relation.has_citus).then_some(relation.code_version),
-        };
+        let fingerprint = (!relation.has_citus).then_some(fingerprint);
         Ok(Self {
-            batch_checks: allows_batches.then(|| fingerprint.checks()),
+            allows_batches,
             sql: TableFragments::new(
                 &relation.identifier,
                 relation.partition_root,
-                &plainness,
+                relation.has_plain_reads,
+                fingerprint,
                 key_columns,
             ),
             identifier: relation.identifier,

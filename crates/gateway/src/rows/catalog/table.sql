@@ -126,7 +126,6 @@ with recursive named (name, is_other, oid) as (
         'deferrable_triggers', array(select name from deferrable_constraint where is_trigger order by 1),
         'has_plain_reads', (select has_plain_reads from code),
         'has_plain_writes', (select has_plain_writes from code),
-        'code_version', fencegate.code_version(c.oid),
         -- A batch would lock all partitions. Postgres checks a deferrable constraint and a foreign key after
         -- the statement, so one write could make up for another that fails by itself.
         'allows_batches', c.relkind = 'r' and not c.relhassubclass and not c.relispartition

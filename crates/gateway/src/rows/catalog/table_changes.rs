@@ -20,7 +20,7 @@ pub(super) struct TableChanges {
 struct TableState {
     /// The type and its modifier, by column. A session's plans keep the old ones.
     types: BTreeMap<String, (TypeOid, i32)>,
-    /// Whether reads and writes are plain. Until the gateway notices new code, no reset follows that code.
+    /// Whether reads and writes are plain. New code may have run in a rejected write, without a reset.
     is_plain: [bool; 2],
 }
 
