@@ -418,7 +418,13 @@ async fn read_commits_what_its_view_writes() {
     sql.must(create).await;
     let client = serve(&backend.url, &["secret:key=id:fence=billing"], Config::default()).await;
     client.exchange([], "GET billing/tables/secret -> 200").await;
-    sql.until("select count(*) = 1 from access").await;
+    assert_eq!(sql.must("table access").await, 1);
+
+    let fail_commits = "create table known (id int primary key);
+                        alter table access add foreign key (id) references known initially deferred not valid";
+    sql.must(fail_commits).await;
+    let requests = "GET billing/tables/(secret|secret/3) -> 409 row-refused";
+    client.exchange([], requests).await;
 }
 
 #[tokio::test]

@@ -8,10 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use fencegate::{
-    DatabaseError, FenceName, PrimaryPool,
-    internal::{database::postgres::STATEMENT_TIMEOUT, runtime::retry::Backoff},
-};
+use fencegate::{DatabaseError, FenceName, PrimaryPool, internal::runtime::retry::Backoff};
 use tokio::{
     sync::SemaphorePermit,
     time::{Instant, sleep, timeout, timeout_at},
@@ -64,8 +61,7 @@ pub(crate) trait Request: Sync {
         None
     }
 
-    /// Runs all statements. A transaction that it leaves open is rolled back after an error. After a read,
-    /// it is committed in the background.
+    /// Runs all statements. A transaction that it leaves open is rolled back.
     async fn attempt(
         &self,
         session: &mut RequestSession,
@@ -306,9 +302,7 @@ impl Runner {
             // Do not reuse the session after the deadline: a cancel request may be in flight, and would hit
             // the next request's statement.
             let is_late = Instant::now() >= deadline;
-            if result.is_ok() && session.is_in_transaction() && !is_late {
-                tokio::spawn(finish_read(session, permit));
-            } else if session.roll_back().await && !is_late {
+            if session.roll_back().await && !is_late {
                 permit.keep(session);
             }
             return result;
@@ -377,15 +371,6 @@ impl Runner {
                     .unwrap_or(DatabaseError::Unavailable(cause).into())
             }
         }
-    }
-}
-
-/// Ends the transaction of a read whose caller has its rows already. It commits, as psql would, because a
-/// view may call a function that writes.
-async fn finish_read(mut session: RequestSession, permit: ConnectionPermit) {
-    let _ = timeout(STATEMENT_TIMEOUT, session.commit(&[])).await;
-    if session.roll_back().await {
-        permit.keep(session);
     }
 }
 

@@ -68,7 +68,7 @@ impl Request for ListRequest<'_> {
         _: Prepared<'_>,
     ) -> Result<RowPage, StoreError> {
         let result = self.read(session, definitions).await;
-        read_token::explain(session, self.reader.fence, self.reader.token, result).await
+        read_token::finish(session, self.reader.fence, self.reader.token, result).await
     }
 }
 

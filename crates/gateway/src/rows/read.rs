@@ -51,7 +51,7 @@ impl Request for ReadRequest<'_> {
         _: Prepared<'_>,
     ) -> Result<Option<JsonRow>, StoreError> {
         let result = self.read(session, definitions).await;
-        read_token::explain(session, self.reader.fence, self.reader.token, result).await
+        read_token::finish(session, self.reader.fence, self.reader.token, result).await
     }
 }
 

@@ -5,7 +5,10 @@
 
 use fencegate::{FenceName, internal::types::token::TokenDigest};
 
-use super::builder::{Scope, StatementBuilder};
+use super::{
+    builder::{Scope, StatementBuilder},
+    classify,
+};
 use crate::{
     request::{request_session::RequestSession, statement::RequestRejection},
     store::StoreError,
@@ -34,14 +37,20 @@ pub(super) async fn begin(
     Ok(Some(RequestRejection::Token.unless(&is_current, "")))
 }
 
-/// Checks the token after a failed read, and returns its refusal, if any, in place of the error. A holder
+/// Ends a read. One that is not plain commits, as it would in psql, because a view may call a function that
+/// writes.
+///
+/// After an error, this checks the token, and returns its refusal, if any, in place of the error. A holder
 /// that has lost its lease has to learn that first.
-pub(super) async fn explain<T>(
+pub(super) async fn finish<T>(
     session: &mut RequestSession,
     fence: &FenceName,
     token: Option<TokenDigest>,
     result: Result<T, StoreError>,
 ) -> Result<T, StoreError> {
+    if result.is_ok() && session.caller().is_some() {
+        session.commit(&[]).await.map_err(classify)?;
+    }
     if let Some(token) = token
         && result.is_err()
         && Box::pin(session.restart()).await
