@@ -21,9 +21,19 @@ fn serve_line(store: &str, flags: &str) -> String {
 }
 
 /// `expected` has the zone of a default, the date `04.03.2026`, and the day of the view.
-async fn assert_local_times(store: &str, flags: &str, [zone, due, day]: [&str; 3]) {
+async fn assert_local_times(store: &str, flags: &str, expected: [&str; 3]) {
+    assert_local_times_with(&[], store, flags, expected).await;
+}
+
+async fn assert_local_times_with(
+    environment: &[(&str, &str)],
+    store: &str,
+    flags: &str,
+    [zone, due, day]: [&str; 3],
+) {
     let (program, line) = (Program::new(), serve_line(store, flags));
-    let command = program.command(&line.split(' ').collect::<Vec<_>>());
+    let mut command = program.command(&line.split(' ').collect::<Vec<_>>());
+    command.envs(environment.iter().copied());
     let (_process, client) = program.serve(command).await;
     let requests = r#"
         POST a/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
@@ -57,6 +67,26 @@ async fn settings_of_the_server_apply_unless_a_flag_overrides_them() {
     assert!(wrong.ends_with(1).err.contains("Europe/Nowhere"));
 }
 
+#[tokio::test]
+async fn variables_of_psql_apply_unless_a_flag_overrides_them() {
+    let (server, _) = server_in_tokyo().await;
+    let pooler = PgBouncer::start(&server, 1).await;
+    let lima = [("PGTZ", "America/Lima"), ("PGDATESTYLE", "MDY")];
+    for url in [server.url(), pooler.url()] {
+        assert_local_times_with(&lima, &url, "", ["America/Lima", "2026-04-03", "2026-12-31"]).await;
+    }
+    let url = server.url();
+    assert_local_times_with(
+        &lima,
+        &url,
+        " --time-zone UTC",
+        ["UTC", "2026-04-03", "2026-12-31"],
+    )
+    .await;
+    // A style without an order keeps the server's order.
+    assert_local_times_with(&[("PGTZ", "default"), ("PGDATESTYLE", "ISO")], &url, "", IN_TOKYO).await;
+}
+
 /// The pooler's only session has had the settings of sqlx before.
 #[tokio::test]
 async fn settings_of_the_server_apply_behind_a_pooler() {
@@ -80,7 +110,7 @@ async fn failure_of_only_that_login_names_the_flags() {
     let address = format!("127.0.0.1:{}", server.port());
     let network = Proxy::start(&address).await;
     network.cut_on_every_request(|bytes| {
-        String::from_utf8_lossy(bytes).contains("select pg_catalog.current_setting('timezone')")
+        String::from_utf8_lossy(bytes).contains("coalesce($1, current_setting('timezone'))")
     });
     let url = server.url().replace(&address, &network.addr().to_string());
     let line = serve_line(&url, "");

@@ -6,7 +6,7 @@
 
 use std::{
     collections::HashMap,
-    io,
+    env, io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -26,12 +26,12 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::TcpStream,
 };
-use tokio_postgres::{Config, NoTls, SimpleQueryMessage, config::SslMode};
+use tokio_postgres::{Config, NoTls, config::SslMode, types::Type};
 
 /// The message `SSLRequest` of Postgres' protocol: its length, and its code.
 const TLS_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
-/// The settings of a session whose client has not chosen its own.
+/// The settings of psql's session.
 #[derive(Debug, Clone)]
 pub struct TimeDefaults {
     pub time_zone: String,
@@ -58,20 +58,26 @@ pub(crate) async fn read(options: &PgConnectOptions) -> Result<TimeDefaults, Box
     }
     let socket = AsyncSocket(open_socket(options, &parameters).await?);
     let (client, connection) = config.connect_raw(socket, NoTls).await?;
-    // Dropping the client ends the connection. A simple query also works behind a pooler.
-    let query = async move {
-        let query = "select pg_catalog.current_setting('timezone'), pg_catalog.current_setting('datestyle')";
-        client.simple_query(query).await
-    };
-    let (messages, _) = tokio::join!(query, connection);
-    let defaults = messages?.iter().find_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some(TimeDefaults {
-            time_zone: row.try_get(0).ok()??.to_owned(),
-            date_style: row.try_get(1).ok()??.to_owned(),
-        }),
-        _ => None,
+    // libpq sends these variables with its login. A pooler may reject other settings there, so the query
+    // makes them, for its own transaction.
+    let [time_zone, date_style] = ["PGTZ", "PGDATESTYLE"].map(|name| {
+        let value = env::var(name).ok();
+        value.filter(|value| !value.is_empty() && !value.eq_ignore_ascii_case("default"))
     });
-    Ok(defaults.ok_or("the server has returned no settings")?)
+    // Dropping the client ends the connection. An unnamed statement also works behind a pooler.
+    let query = async move {
+        let query = "select set_config('timezone', coalesce($1, current_setting('timezone')), true),
+                            set_config('datestyle', coalesce($2, current_setting('datestyle')), true)";
+        client
+            .query_typed(query, &[(&time_zone, Type::TEXT), (&date_style, Type::TEXT)])
+            .await
+    };
+    let (rows, _) = tokio::join!(query, connection);
+    let row = rows?.pop().ok_or("the server has returned no settings")?;
+    Ok(TimeDefaults {
+        time_zone: row.try_get(0)?,
+        date_style: row.try_get(1)?,
+    })
 }
 
 /// Connects as sqlx does. `parameters` are those of sqlx's URL for these options.
