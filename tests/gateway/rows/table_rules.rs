@@ -84,7 +84,7 @@ async fn grants_and_policies_apply_to_the_role_of_the_gateway(triggers: &str) {
     let requests = r#"
         PATCH billing/tables/invoice/7 | token: $t | {"note": "kind"} -> 200
         PATCH billing/tables/invoice/7 | token: $t | ({"paid": true}|{"note": "rude"})
-        POST billing/tables/invoice | token: $t | {} -> 403 row-forbidden | {"detail": "*table*invoice*"}
+        POST billing/tables/invoice | token: $t | {} -> 403 row-forbidden | {"detail": "*invoice*policy forbids*"}
         (GET|PATCH) billing/tables/invoice/8 | token: $t | {"note": "x"} -> 404 row-not-found
         (PATCH|DELETE) billing/tables/invoice/9 | token: $t | (accept: */*|if-match: *) | {"note": "x"}
         -> 409 row-refused | {"detail": "*skipped*"}

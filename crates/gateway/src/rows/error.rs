@@ -48,7 +48,7 @@ pub enum RowError {
     #[error("a trigger, a rule or a policy of the table has skipped the write, so nothing was changed")]
     Skipped,
     /// A grant or a policy does not let the gateway's role do this.
-    #[error("{0}: the table's owner must grant this access to the gateway's database role")]
+    #[error("{0}: either a row security policy forbids this, or the gateway's database role lacks a grant")]
     Forbidden(Box<Violation>),
     /// The user's SQL reads a setting that the session does not have. This is Postgres' message.
     #[error("{0}")]
