@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 131;
+    revision constant int := 132;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -423,6 +423,7 @@ as $$
         ('schema_objects', ''),
         ('server_run', ''),
         ('session_setting_names', 'is_pooled'),
+        ('setting_names_in', 'source,tree'),
         ('setup_warnings', ''),
         ('share', 'slot,total,held,candidates'),
         ('shorten', 'content,max_length'),
@@ -1473,7 +1474,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 131$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 132$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -7749,11 +7750,7 @@ $file$;
 -- sql/rows/custom_setting_names.sql
 execute $file$
 -- Returns the custom settings, such as app.region, that the database's own SQL may read. Postgres cannot list
--- custom settings, so this takes each string with a dot from that SQL, which may pass it to `current_setting`
--- through another function. A name too many does no harm.
---
--- It reads parse trees, because Postgres locks an object's tables to print its SQL. A tree has the bytes of a
--- string after four bytes of its length, and 46 is the dot.
+-- custom settings. A name too many does no harm.
 create or replace function fencegate.custom_setting_names() returns setof text
     language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
 as $$
@@ -7761,30 +7758,17 @@ declare
     first_user_oid constant oid := 16384;
 begin
     return query
-    with routine as (
-        select * from pg_proc where oid >= first_user_oid and pronamespace <> 'fencegate'::regnamespace
-    ), code (tree) as (
-        select concat(prosqlbody, proargdefaults) from routine
-         union all select adbin::text from pg_attrdef
-         union all select typdefaultbin::text from pg_type where typtype = 'd'
-         union all select conbin::text from pg_constraint where contype = 'c'
-         union all select concat(polqual, polwithcheck) from pg_policy
-         union all select concat(ev_qual, ev_action) from pg_rewrite where oid >= first_user_oid
-         union all select tgqual::text from pg_trigger where not starts_with(tgname, 'fencegate_')
-    ), string (value) as (
-        select quoted[1] collate "C"
-          from routine, regexp_matches(prosrc collate "C", '[''$]([^''$\s]+)(?=[''$])', 'g') quoted
-         where prosrc ~ '\.'
-         union
-        select (select convert_from(string_agg(set_byte('\x00', 0, byte::int), '' order by place),
-                                    getdatabaseencoding())
-                  from string_to_table(bytes[1], ' ') with ordinality b (byte, place))
-          from code, regexp_matches(tree collate "C",
-                                    ':consttype (?:25|1043) [^[}]*\[(?: -?\d+){4} ([^]]+) \]', 'g') bytes
-         where bytes[1] like '% 46 %'
+    with code (source, tree) as (
+        select prosrc, concat(prosqlbody, proargdefaults) from pg_proc
+         where oid >= first_user_oid and pronamespace <> 'fencegate'::regnamespace
+         union all select null, adbin::text from pg_attrdef
+         union all select null, typdefaultbin::text from pg_type where typtype = 'd'
+         union all select null, conbin::text from pg_constraint where contype = 'c'
+         union all select null, concat(polqual, polwithcheck) from pg_policy
+         union all select null, concat(ev_qual, ev_action) from pg_rewrite where oid >= first_user_oid
+         union all select null, tgqual::text from pg_trigger where not starts_with(tgname, 'fencegate_')
     )
-    select value collate "default" from string
-     where value ~ '^(\w|[^[:ascii:]])+(\.(\w|[^[:ascii:]])+)+$' and value !~* '^fencegate\.';
+    select distinct name from code, fencegate.setting_names_in(source, tree) name where name !~* '^fencegate\.';
 end;
 $$;
 $file$;
@@ -8077,6 +8061,35 @@ begin
     end if;
     -- The roles come last, because they may lack the privileges for the other settings.
     return names || '{session_authorization, role}';
+end;
+$$;
+$file$;
+
+-- sql/rows/setting_names_in.sql
+execute $file$
+-- Returns the custom settings, such as app.region, that a function's source or a parse tree may read. These are
+-- its strings with a dot, which it may pass to `current_setting` through another function.
+--
+-- Callers pass parse trees, because Postgres locks an object's tables to print its SQL. A tree has the bytes of
+-- a string after four bytes of its length, and 46 is the dot.
+create or replace function fencegate.setting_names_in(source text, tree text) returns setof text
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+begin
+    return query
+    with string (value) as (
+        select quoted[1] collate "C"
+          from regexp_matches(source collate "C", '[''$]([^''$\s]+)(?=[''$])', 'g') quoted
+         where source like '%.%'
+         union all
+        select (select convert_from(string_agg(set_byte('\x00', 0, byte::int), '' order by place),
+                                    getdatabaseencoding())
+                  from string_to_table(bytes[1], ' ') with ordinality b (byte, place))
+          from regexp_matches(tree collate "C",
+                              ':consttype (?:25|1043) [^[}]*\[(?: -?\d+){4} ([^]]+) \]', 'g') bytes
+         where bytes[1] like '% 46 %'
+    )
+    select value collate "default" from string where value ~ '^(\w|[^[:ascii:]])+(\.(\w|[^[:ascii:]])+)+$';
 end;
 $$;
 $file$;
@@ -10418,6 +10431,7 @@ grant execute on function
     fencegate.row_version(text),
     fencegate.save_session(boolean),
     fencegate.session_setting_names(boolean),
+    fencegate.setting_names_in(text, text),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),

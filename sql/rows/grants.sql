@@ -15,6 +15,7 @@ grant execute on function
     fencegate.row_version(text),
     fencegate.save_session(boolean),
     fencegate.session_setting_names(boolean),
+    fencegate.setting_names_in(text, text),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),

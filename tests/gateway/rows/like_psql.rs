@@ -99,7 +99,7 @@ async fn start_warns_if_row_security_hides_all_rows() {
         create table hidden (id int primary key); create table shown (id int primary key);
         insert into hidden values (1); insert into shown values (1); grant all on hidden, shown to gateway;
         alter table hidden enable row level security; alter table shown enable row level security;
-        create policy everyone on shown using (true)";
+        create policy nobody on hidden using (false); create policy everyone on shown using (true)";
     backend.session().await.must(create).await;
     let (program, url) = (Program::new(), backend.url.replace("postgres@", "gateway@"));
     let command = program.command(&[

@@ -23,6 +23,7 @@ mod preferences;
 mod refusals;
 mod requests;
 mod round_trips;
+mod row_security;
 mod served_tables;
 #[cfg(target_os = "linux")]
 mod server_languages;

@@ -123,7 +123,10 @@ async fn checks_of_the_start_are_repeated_after_a_migration() {
     sql.must("alter table event detach partition old_event").await;
     until_both_respond(200).await;
 
-    sql.must("alter table old_event enable row level security").await;
+    sql.must(
+        "create policy nobody on old_event using (false); alter table old_event enable row level security",
+    )
+    .await;
     eventually(CONDITION_TIMEOUT, async || {
         client.get("/v1/fences/b/tables/old_event").await;
         process.log().contains("row security shows no row of old_event")

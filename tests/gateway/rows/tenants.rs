@@ -205,7 +205,7 @@ async fn different_prefixes_or_a_bad_name_stop_the_start() {
     backend
         .session()
         .await
-        .must(&format!("{BILLING}; {REGIONS}"))
+        .must(&format!("{BILLING}; {REGIONS}; drop policy own on invoice"))
         .await;
     let program = Program::new();
     let prefixes = r#"prefixes "region:" and "tenant:""#;
@@ -243,6 +243,7 @@ async fn prefix_that_changes_after_the_start_stops_the_requests() {
     let mut sql = backend.session().await;
     sql.must(&format!("{BILLING}; {}", REGIONS.replace("region:", "tenant:")))
         .await;
+    sql.must("drop policy own on invoice").await;
     let program = Program::new();
     let mut command = program.command(&SERVE);
     command.args(["--store", &backend.url, "--table=region"]);

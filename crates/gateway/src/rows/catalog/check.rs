@@ -165,10 +165,10 @@ impl Catalog {
             });
         }
         // Without a request, there is no tenant whose rows a policy could show.
-        let has_tenants = self.fence_setting().is_some() && definition.fence_column().is_some();
         if definition.may_select
             && definition.has_row_security
-            && !has_tenants
+            && !(definition.fence_column().is_some()
+                && self.table_security(definition).await?.has_tenant_policy)
             && !self.has_visible_row(definition).await
         {
             findings.push(ServedFinding {

@@ -14,6 +14,7 @@ use crate::{
 /// A function as `function.sql` describes it.
 #[derive(Deserialize)]
 pub(super) struct FunctionDescription {
+    oid: i64,
     identifier: String,
     schema: String,
     signature: String,
@@ -25,6 +26,7 @@ pub(super) struct FunctionDescription {
 
 #[derive(PartialEq)]
 pub(in crate::rows) struct FunctionDefinition {
+    pub oid: i64,
     /// The schema-qualified name, quoted for SQL.
     pub identifier: String,
     pub schema: String,
@@ -105,6 +107,7 @@ impl FunctionDefinition {
             }
         }
         Ok(Self {
+            oid: found.oid,
             identifier: found.identifier,
             schema: found.schema,
             returns: found.returns,

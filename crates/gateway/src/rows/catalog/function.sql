@@ -26,6 +26,7 @@ with recursive spelling (parts, place) as (
     select type from argument
 ), description as (
     select json_build_object(
+        'oid', p.oid::int8,
         'identifier', format('%I.%I', p.nspname, p.proname),
         'schema', p.nspname,
         'signature', p.oid::regprocedure::text,

@@ -7,6 +7,7 @@ mod fence_prefixes;
 mod fingerprint;
 mod fragments;
 mod function;
+mod row_security;
 mod table;
 mod table_changes;
 mod time_settings;
@@ -185,20 +186,32 @@ impl Catalog {
     /// Reads a definition, and checks that the table can be served. No two tables that are served for writing
     /// may share rows.
     async fn read_table(&self, table: &Table) -> Result<Arc<TableDefinition>, StoreError> {
-        let others = self.other_writable_tables(table);
         let settings = self.time_settings().await?;
-        let described = self
-            .describe(|| query(TABLE_QUERY, &table.sql_name, settings).bind(&others))
-            .await;
-        let read = described.and_then(|described| {
-            let definition =
-                TableDefinition::new(table, described.found, described.types, &described.fingerprint)?;
-            self.table_changes.lock().record(&table.name, &definition);
-            Ok((definition, described.fingerprint))
-        });
+        let read = self.describe_table(table, settings).await;
         let mut prefix_check = self.prefix_check.lock();
         *prefix_check = None;
         self.tables.replace(&table.name, read)
+    }
+
+    async fn describe_table(
+        &self,
+        table: &Table,
+        settings: &SessionSettings,
+    ) -> Result<(TableDefinition, Fingerprint), StoreError> {
+        let others = self.other_writable_tables(table);
+        let query = || query(TABLE_QUERY, &table.sql_name, settings).bind(&others);
+        let Described {
+            found,
+            types,
+            fingerprint,
+        } = self.describe(query).await?;
+        let definition = TableDefinition::new(table, found, types, &fingerprint)?;
+        self.table_changes.lock().record(&table.name, &definition);
+        let is_plain = definition.has_plain_reads && (definition.has_plain_writes || !definition.is_writable);
+        if !is_plain && let Some(fault) = self.table_security(&definition).await?.fault() {
+            return Err(table.unusable(&fault).into());
+        }
+        Ok((definition, fingerprint))
     }
 
     /// Returns the names in SQL of the other tables that are served for writing.
@@ -210,14 +223,26 @@ impl Catalog {
 
     async fn read_function(&self, function: &Function) -> Result<Arc<FunctionDefinition>, StoreError> {
         let settings = self.time_settings().await?;
-        let described = self
-            .describe(|| query(FUNCTION_QUERY, &function.sql_name, settings))
-            .await;
-        let read = described.and_then(|described| {
-            let definition = FunctionDefinition::new(function, described.found, described.types)?;
-            Ok((definition, described.fingerprint))
-        });
+        let read = self.describe_function(function, settings).await;
         self.functions.replace(&function.name, read)
+    }
+
+    async fn describe_function(
+        &self,
+        function: &Function,
+        settings: &SessionSettings,
+    ) -> Result<(FunctionDefinition, Fingerprint), StoreError> {
+        let query = || query(FUNCTION_QUERY, &function.sql_name, settings);
+        let Described {
+            found,
+            types,
+            fingerprint,
+        } = self.describe(query).await?;
+        let definition = FunctionDefinition::new(function, found, types)?;
+        if let Some(fault) = self.function_security(function, &definition).await?.fault() {
+            return Err(function.unusable(&fault).into());
+        }
+        Ok((definition, fingerprint))
     }
 
     async fn time_settings(&self) -> Result<&SessionSettings, StoreError> {
