@@ -10,6 +10,7 @@
 #![warn(clippy::match_bool)]
 
 pub mod http;
+mod model;
 mod records;
 mod request;
 mod rows;

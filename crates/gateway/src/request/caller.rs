@@ -3,7 +3,7 @@
 use fencegate::FenceName;
 
 use super::statement::constant;
-use crate::store::FenceSetting;
+use crate::model::FenceSetting;
 
 /// The client and the fence of an operation.
 #[derive(Clone, PartialEq)]

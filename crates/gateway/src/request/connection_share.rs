@@ -19,7 +19,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{outdated_plans::OutdatedPlans, request_session::RequestSession};
-use crate::store::Served;
+use crate::model::Served;
 
 /// The maximum number of requests that wait for a connection. Further requests are rejected.
 const MAX_QUEUED_REQUESTS: usize = 1024;

@@ -12,11 +12,12 @@ use fencegate::{DatabaseError, internal::database::postgres as database};
 use sqlx::FromRow;
 
 use super::{
-    idempotency_key::replay,
     request_session::RequestSession,
     statement::{Parameters, RequestRejection},
 };
-use crate::store::{IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult};
+use crate::model::{
+    IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult, replay,
+};
 
 /// Keys deleted in one transaction.
 const DELETE_BATCH_SIZE: u64 = 1000;

@@ -3,7 +3,6 @@
 pub(crate) mod caller;
 pub(crate) mod connection_share;
 pub(crate) mod idempotency;
-pub(crate) mod idempotency_key;
 pub(crate) mod outdated_plans;
 pub(crate) mod pending_transaction;
 mod prepared_lists;
@@ -12,4 +11,3 @@ pub(crate) mod runner;
 mod session_marker;
 mod session_reset;
 pub(crate) mod statement;
-pub(crate) mod transaction;

@@ -17,7 +17,7 @@ use fencegate::internal::database::SqlState;
 use sqlx::postgres::PgDatabaseError;
 use tokio::time::Instant;
 
-use crate::store::Served;
+use crate::model::Served;
 
 /// How long retries pause after one has failed, and the minimum time between two retirements. Both limit the
 /// logins that a faulty function can cost. During a pause, a migration causes errors, so it must be short.

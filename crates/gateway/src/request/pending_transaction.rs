@@ -20,11 +20,11 @@ use super::{
     statement::{Parameters, classify_own},
 };
 use crate::{
-    records::postgres as records,
-    rows::{self, Definitions, PreparedBulk, RowWriter},
-    store::{
+    model::{
         IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome, WriteResult,
     },
+    records::postgres as records,
+    rows::{self, Definitions, PreparedBulk, RowWriter},
 };
 
 pub(crate) struct PendingTransaction<'a> {

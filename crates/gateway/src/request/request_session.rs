@@ -30,7 +30,7 @@ use super::{
     caller::Caller, outdated_plans::is_outdated_plan, prepared_lists::PreparedLists,
     session_marker::SessionMarker, session_reset,
 };
-use crate::store::StoreError;
+use crate::model::StoreError;
 
 /// The settings of all requests, as names and SQL literals. Lock timeouts and the isolation level keep the
 /// role's defaults, because they change what the user's SQL does.

@@ -21,8 +21,8 @@ use super::{
     session_marker::STOP_TIMEOUT,
 };
 use crate::{
+    model::{RowError, Served, StoreError},
     rows::{Catalog, Definitions, PreparedBulk},
-    store::{RowError, Served, StoreError},
 };
 
 /// The first and the longest pause between two attempts. A request holds no connection meanwhile.

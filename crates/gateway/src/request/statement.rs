@@ -6,7 +6,7 @@ use std::fmt::{self, Write};
 use fencegate::{DatabaseError, internal::database::postgres as database};
 use sqlx::{AssertSqlSafe, postgres::PgDatabaseError};
 
-use crate::store::{StoreError, Transaction};
+use crate::model::{StoreError, Transaction};
 
 /// The initial capacities of SQL strings. They fit the write of one row, so that the strings need not be
 /// reallocated.

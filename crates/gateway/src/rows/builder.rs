@@ -10,8 +10,8 @@ use super::{
     types::{Shape, Type},
 };
 use crate::{
+    model::{RowError, RowKey, RowOperation, TableFence, Violation},
     request::statement::{Parameters, RequestRejection, Statement, all_of, constant},
-    store::{RowError, RowKey, RowOperation, TableFence, Violation},
 };
 
 macro_rules! has_json_settings {

@@ -13,8 +13,8 @@ use super::{
     fence_check::{FenceField, FenceType},
 };
 use crate::{
+    model::{FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult},
     request::statement::Parameters,
-    store::{FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult},
 };
 
 impl RowWriter<'_> {

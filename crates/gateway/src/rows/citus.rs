@@ -3,7 +3,7 @@
 use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres as database};
 use sqlx::Row;
 
-use crate::store::StoreError;
+use crate::model::StoreError;
 
 /// Selects whether the workers lack the functions of `sql/rows`. Citus only copies functions that are created
 /// after Citus is installed.

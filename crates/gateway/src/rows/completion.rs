@@ -3,7 +3,7 @@
 use fencegate::{FenceName, internal::database::SqlState};
 
 use super::{RowWriter, classify};
-use crate::store::{StoreError, WriteResult};
+use crate::model::{StoreError, WriteResult};
 
 impl RowWriter<'_> {
     pub(crate) async fn complete(&mut self, fence: &FenceName) -> Result<WriteResult, StoreError> {

@@ -11,7 +11,7 @@ use std::{collections::HashMap, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::store::{Operation, RowError, Served, StoreError, Transaction};
+use crate::model::{Operation, RowError, Served, StoreError, Transaction};
 
 /// The minimum time between two warnings about the same table or function.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

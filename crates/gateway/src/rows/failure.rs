@@ -11,12 +11,12 @@ use super::{
     types::Shape,
 };
 use crate::{
+    model::{RowError, RowKey, StoreError, Version, Violation},
     request::{
         outdated_plans::is_outdated_plan,
         request_session::RequestSession,
         statement::{RequestRejection, Statement, classify_own},
     },
-    store::{RowError, RowKey, StoreError, Version, Violation},
 };
 
 /// The server's function that reports the errors of PL/pgSQL's `raise`.

@@ -15,7 +15,7 @@ use fencegate::FenceName;
 use uuid::Uuid;
 
 use super::types::{TypeOid, Types};
-use crate::store::{FenceSource, RowError, Violation};
+use crate::model::{FenceSource, RowError, Violation};
 
 /// The bytes that `atttypmod` adds to the length of a `varchar`.
 const LENGTH_HEADER: i32 = 4;

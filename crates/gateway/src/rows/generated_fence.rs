@@ -21,8 +21,8 @@ use super::{
     defaults::{self, Defaults},
 };
 use crate::{
+    model::RowChange,
     request::statement::{RequestRejection, Statement, all_of, literal},
-    store::RowChange,
 };
 
 /// Where the value comes from if a row omits an input.

@@ -9,7 +9,7 @@ use fencegate::{FenceName, internal::database::SqlState};
 use sqlx::{FromRow, Row, postgres::PgRow};
 
 use super::{
-    Definitions, Filter, Predicate,
+    Definitions,
     builder::{ColumnValue, HAS_JSON_SETTINGS, Scope, StatementBuilder},
     failure,
     read::ambiguous_key,
@@ -18,13 +18,13 @@ use super::{
     types::Shape,
 };
 use crate::{
+    model::{Filter, Predicate, Reader, RowError, RowPage, RowQuery, Served, StoreError, Table},
     request::{
         caller::Caller,
         request_session::RequestSession,
         runner::{Prepared, Request},
         statement::all_of,
     },
-    store::{Reader, RowError, RowPage, RowQuery, Served, StoreError, Table},
 };
 
 /// SQLSTATEs of a filter that does not fit the type of its column: no such operator, and a type mismatch.

@@ -9,31 +9,20 @@ mod bulk;
 mod call;
 mod catalog;
 pub mod citus;
-pub(crate) mod columns;
 mod commit;
 mod completion;
 mod defaults;
-pub(crate) mod error;
 pub(crate) mod exhaustion_warning;
 mod failure;
 mod fence_check;
-pub(crate) mod fence_setting;
-pub(crate) mod fence_source;
-pub(crate) mod finding;
-pub(crate) mod function;
 mod generated_fence;
 mod list;
-pub(crate) mod operation;
-pub(crate) mod query;
 mod read;
 mod read_token;
-pub(crate) mod result_memory;
 mod returned_row;
 mod row_request;
-pub(crate) mod row_store;
 mod single;
 mod sort_order;
-pub(crate) mod table;
 mod types;
 mod whole_number;
 
@@ -47,22 +36,22 @@ pub(crate) use self::{
     bulk::{BEGIN_BULK, PreparedBulk},
     catalog::{Catalog, Definitions},
     list::ListRequest,
-    operation::scalar_text,
     read::ReadRequest,
 };
 use self::{
     bulk::Bulk,
     catalog::{DefinitionChecks, TableDefinition},
     failure::classify,
-    query::{Filter, Predicate, SortColumn},
 };
-use crate::request::{
-    caller::Caller,
-    idempotency::RequestKey,
-    request_session::RequestSession,
-    statement::{Parameters, enter_fences},
+use crate::{
+    model::{Operation, Transaction},
+    request::{
+        caller::Caller,
+        idempotency::RequestKey,
+        request_session::RequestSession,
+        statement::{Parameters, enter_fences},
+    },
 };
-use crate::store::{Operation, Transaction};
 
 /// Writes the rows of one transaction, calls its functions, and commits. After an error the caller rolls
 /// back.

@@ -11,12 +11,12 @@ use super::{
     failure, read_token,
 };
 use crate::{
+    model::{JsonRow, Reader, RowError, RowKey, Served, StoreError, Table, Version, Violation},
     request::{
         caller::Caller,
         request_session::RequestSession,
         runner::{Prepared, Request},
     },
-    store::{JsonRow, Reader, RowError, RowKey, Served, StoreError, Table, Version, Violation},
 };
 
 pub(crate) struct ReadRequest<'a> {

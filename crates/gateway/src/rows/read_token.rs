@@ -10,8 +10,8 @@ use super::{
     classify,
 };
 use crate::{
+    model::StoreError,
     request::{request_session::RequestSession, statement::RequestRejection},
-    store::StoreError,
 };
 
 /// Begins a read. Returns a condition that its statement must evaluate, even if no row matches. Returns

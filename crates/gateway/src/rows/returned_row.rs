@@ -5,8 +5,8 @@ use sqlx::{Row, postgres::PgRow};
 
 use super::row_request::RowRequest;
 use crate::{
+    model::{RowChange, RowKey, Version, WriteResult},
     request::{idempotency::ResponseSql, statement::Parameters},
-    store::{RowChange, RowKey, Version, WriteResult},
 };
 
 /// The SQL subscript of the key's first value.

@@ -2,8 +2,8 @@
 
 use super::builder::{ColumnValue, ROW_VERSION, Scope, StatementBuilder};
 use crate::{
+    model::{Condition, RowChange, RowError, RowKey, RowOperation},
     request::statement::{RequestRejection, all_of},
-    store::{Condition, RowChange, RowError, RowKey, RowOperation},
 };
 
 /// A condition that forces a durable commit. A write that changes nothing needs it, because its success may

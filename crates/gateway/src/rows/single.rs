@@ -20,8 +20,8 @@ use super::{
     row_request::{RowRequest, WriteParts, without_row},
 };
 use crate::{
+    model::{Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Violation, WriteResult},
     request::statement::{RequestRejection, Statement, all_of},
-    store::{Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Violation, WriteResult},
 };
 
 impl<'a> RowWriter<'a> {

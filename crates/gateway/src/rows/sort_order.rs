@@ -7,13 +7,11 @@
 //! An index scan cannot start at a condition with `or`, so each page would read all earlier rows again. The
 //! rows after a position are therefore split into [`Ranges`], whose conditions have no `or`.
 
-use super::{
-    Filter, Predicate, SortColumn,
-    builder::{ColumnValue, Scope, StatementBuilder},
-};
+use super::builder::{ColumnValue, Scope, StatementBuilder};
+use crate::model::{Filter, Predicate, SortColumn};
 use crate::{
+    model::{RowError, RowKey, Violation},
     request::statement::all_of,
-    store::{RowError, RowKey, Violation},
 };
 
 /// The prefix of each value in a position that is not part of the key. It distinguishes the empty string from

@@ -3,48 +3,16 @@
 //! Each write checks the current token in its own transaction.
 
 pub(crate) mod connect;
-pub(crate) mod error;
 pub mod postgres;
-pub mod stats;
-pub(crate) mod write;
+mod row_store;
 
 use std::fmt;
 
 use async_trait::async_trait;
-pub use fencegate::internal::api::{
-    store_types::{Condition, Record, RowKey, Value, Version, WrittenRows},
-    violation::Violation,
-};
 use fencegate::{DatabaseError, FenceName, RecordKey};
 
-pub use self::{
-    error::StoreError,
-    stats::{BatchObserver, BatchStats, StoreLoad},
-    write::{Change, RecordInfo, Write, WriteResult},
-};
-pub use crate::{
-    records::merge_patch::{MergeError, MergePatch},
-    request::{
-        idempotency_key::{IdempotencyKey, TransactionOutcome},
-        transaction::{Operation, RecordOperation, RecordState, Transaction},
-    },
-    rows::{
-        columns::{Columns, RowBatch},
-        error::RowError,
-        fence_setting::FenceSetting,
-        fence_source::FenceSource,
-        finding::{FindingEffect, ServedFinding},
-        function::{Function, FunctionCall, FunctionFence},
-        operation::{
-            BulkOperation, JsonRow, Limits, Reader, Resolution, RowChange, RowOperation, Served,
-            ServedOutline, SessionSettings,
-        },
-        query::{RowPage, RowQuery},
-        result_memory::ResultMemory,
-        row_store::RowStore,
-        table::{Table, TableFence},
-    },
-};
+pub use self::row_store::RowStore;
+pub use crate::model::*;
 
 /// The gateway's storage for records, and through [`RowStore`] for rows.
 #[async_trait]

@@ -27,10 +27,9 @@ use crate::{
         fenced_requests::{WriteOutcome, WriteRequest},
         openapi::*,
     },
-    rows::scalar_text,
     store::{
         BulkOperation, Columns, Condition, Operation, Resolution, RowChange, RowError, RowKey, RowOperation,
-        Served, Table, Violation, WrittenRows,
+        Served, Table, Violation, WrittenRows, scalar_text,
     },
 };
 

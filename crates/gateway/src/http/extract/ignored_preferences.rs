@@ -6,8 +6,7 @@ use tokio::task::coop;
 
 use crate::{
     http::Gateway,
-    rows::columns::Members,
-    store::{Operation, Resolution, RowChange, ServedOutline},
+    store::{Members, Operation, Resolution, RowChange, ServedOutline},
 };
 
 const UTC_NAMES: [&str; 4] = ["utc", "etc/utc", "gmt", "etc/gmt"];

@@ -6,10 +6,7 @@ use std::collections::HashSet;
 use fencegate::internal::handler::problem::ApiError;
 
 use super::query::{malformed_query, page_limit};
-use crate::{
-    rows::query::{Filter, Predicate, SortColumn},
-    store::{RowKey, RowQuery},
-};
+use crate::store::{Filter, Predicate, RowKey, RowQuery, SortColumn};
 
 /// The maximum number of filters in a query, and of values in one `in`.
 const MAX_FILTERS: usize = 100;

@@ -13,7 +13,7 @@ use sqlx::{
 };
 
 use super::queued_write::{Blocker, QueuedWrite};
-use crate::store::{Change, Condition, StoreError, Value, Version, Write, WriteResult};
+use crate::model::{Change, Condition, StoreError, Value, Version, Write, WriteResult};
 
 /// Writes of one batch by record, in the order of fences and keys, in which rows are locked.
 pub(super) struct Batch {

@@ -29,7 +29,7 @@ use super::{
     batch::{Batch, BatchAnswer},
     queued_write::{Blocker, QueuedWrite},
 };
-use crate::store::{BatchObserver, BatchStats, StoreError, Write, WriteResult};
+use crate::model::{BatchObserver, BatchStats, StoreError, Write, WriteResult};
 
 /// The most writes in a batch.
 const MAX_BATCH_WRITES: usize = 512;

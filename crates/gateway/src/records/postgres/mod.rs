@@ -16,12 +16,11 @@ use fencegate::{DatabaseError, internal::database::postgres::column};
 use sqlx::Row;
 
 use crate::{
+    model::{RecordId, RecordState, StoreError, Transaction, Value, Version, WriteResult},
     request::{
         request_session::RequestSession,
         statement::{Parameters, classify_own, enter_fences},
-        transaction::{RecordId, RecordState},
     },
-    store::{StoreError, Transaction, Value, Version, WriteResult},
 };
 
 /// The settings of a transaction while it writes records. They make the planner use the primary key, even if

@@ -3,7 +3,7 @@
 use fencegate::{DatabaseError, FenceName, RecordKey};
 use tokio::{sync::oneshot, time::Instant};
 
-use crate::store::{Change, StoreError, Write, WriteResult};
+use crate::model::{Change, StoreError, Write, WriteResult};
 
 const BUSY: &str = "the token was being replaced, or other writers had locked the record";
 

@@ -5,9 +5,8 @@ use fencegate::{DatabaseError, SqliteFile};
 use sqlx::SqliteConnection;
 
 use super::now;
-use crate::{
-    request::idempotency_key::replay,
-    store::{IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult},
+use crate::model::{
+    IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult, replay,
 };
 
 /// Inserts the key, or returns the answer that is stored under it.

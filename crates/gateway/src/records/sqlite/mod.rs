@@ -10,9 +10,12 @@ use fencegate::{DatabaseError, FenceName, RecordKey, SqliteFile};
 use sqlx::{Row, sqlite::SqliteRow};
 use time::OffsetDateTime;
 
-use crate::store::{
-    IdempotencyKey, Record, RecordInfo, RowStore, Store, StoreError, StoreLoad, Transaction,
-    TransactionOutcome, Value, Version,
+use crate::{
+    model::{
+        IdempotencyKey, Record, RecordInfo, StoreError, StoreLoad, Transaction, TransactionOutcome, Value,
+        Version,
+    },
+    store::{RowStore, Store},
 };
 
 /// The records in an SQLite file.

@@ -13,11 +13,9 @@ use sqlx::SqliteConnection;
 use time::OffsetDateTime;
 
 use super::{idempotency, now};
-use crate::{
-    request::transaction::{RecordId, RecordState},
-    store::{
-        IdempotencyKey, Operation, StoreError, Transaction, TransactionOutcome, Value, Version, WriteResult,
-    },
+use crate::model::{
+    IdempotencyKey, Operation, RecordId, RecordState, StoreError, Transaction, TransactionOutcome, Value,
+    Version, WriteResult,
 };
 
 /// Runs a transaction: all of its operations, or none.

@@ -26,15 +26,15 @@ use self::{
 };
 use super::{Definitions, classify, failure::malformed_result, returned_row::ReturnedRow};
 use crate::{
+    model::{
+        BatchObserver, BatchStats, Operation, Served, StoreError, Table, Transaction, TransactionOutcome,
+    },
     request::{
         caller::Caller,
         connection_share::ConnectionPermit,
         idempotency::RequestKey,
         request_session::RequestSession,
         runner::{Prepared, Request, Runner},
-    },
-    store::{
-        BatchObserver, BatchStats, Operation, Served, StoreError, Table, Transaction, TransactionOutcome,
     },
 };
 

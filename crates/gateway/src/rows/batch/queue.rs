@@ -11,7 +11,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{rows::returned_row::ReturnedRow, store::StoreError};
+use crate::{model::StoreError, rows::returned_row::ReturnedRow};
 
 /// The limits of a batch. Large values would delay the small writes of other tenants.
 const MAX_BATCH_WRITES: usize = 64;

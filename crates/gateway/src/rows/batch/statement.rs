@@ -7,6 +7,7 @@
 //! itself keeps each write to the rows of its own fence.
 
 use crate::{
+    model::{Condition, RowChange, RowKey, RowOperation, Transaction},
     request::{
         idempotency::RequestKey,
         statement::{RequestRejection, all_of},
@@ -18,7 +19,6 @@ use crate::{
         returned_row,
         row_request::{RowRequest, meets_condition},
     },
-    store::{Condition, RowChange, RowKey, RowOperation, Transaction},
 };
 
 /// One write, as its batch needs it.

@@ -10,9 +10,9 @@ use fencegate::internal::database::SqlState;
 
 use super::{BEGIN_STATEMENT, Bulk, BulkError, in_row};
 use crate::{
+    model::StoreError,
     request::statement::RequestRejection,
     rows::{RowWriter, failure},
-    store::StoreError,
 };
 
 /// What happened when some of the rows were written again.

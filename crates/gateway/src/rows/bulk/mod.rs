@@ -33,8 +33,8 @@ use super::{
     generated_fence::{FenceInputs, OmittedInput},
 };
 use crate::{
+    model::{BulkOperation, Resolution, StoreError, WriteResult, WrittenRows},
     request::statement::{RequestRejection, all_of},
-    store::{BulkOperation, Resolution, StoreError, WriteResult, WrittenRows},
 };
 
 /// Sets a savepoint, so that the next statement can be rolled back alone.

@@ -10,11 +10,11 @@ use tokio::task::coop;
 
 use super::in_row;
 use crate::{
+    model::{RowBatch, StoreError},
     rows::{
         builder::{ColumnValue, Scope, StatementBuilder},
         generated_fence::FenceInputs,
     },
-    store::{RowBatch, StoreError},
 };
 
 pub(super) struct RowSource<'a> {

@@ -8,13 +8,13 @@
 
 use super::{Bulk, skipped_rows::SkipCheck, source::RowSource};
 use crate::{
+    model::Resolution,
     request::statement::{RequestRejection, Statement, all_of},
     rows::{
         builder::StatementBuilder,
         catalog::{DefinitionChecks, TableDefinition},
         defaults::Defaults,
     },
-    store::Resolution,
 };
 
 /// Resets the count of the rows that `on conflict` updates or checks. The count is kept in a setting, because

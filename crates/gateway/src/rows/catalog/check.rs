@@ -6,7 +6,7 @@ use fencegate::{DatabaseError, internal::database::postgres as database};
 use sqlx::{AssertSqlSafe, Row};
 
 use super::{Catalog, FunctionDefinition, ServedObjects, TableDefinition};
-use crate::store::{FindingEffect, Function, FunctionFence, ServedFinding, StoreError, Table, TableFence};
+use crate::model::{FindingEffect, Function, FunctionFence, ServedFinding, StoreError, Table, TableFence};
 
 impl Catalog {
     /// Checks whether these tables and functions can be served together, and returns all findings. The first

@@ -6,8 +6,8 @@ use fencegate::FenceName;
 
 use super::{FunctionDefinition, TableDefinition};
 use crate::{
+    model::{FenceSetting, Function, Reader, Served, Table},
     request::{caller::Caller, request_session::TimeSettings},
-    store::{FenceSetting, Function, Reader, Served, Table},
 };
 
 /// The definitions of one request, by the names that requests use.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Catalog, Purpose};
-use crate::store::{RowError, StoreError};
+use crate::model::{RowError, StoreError};
 
 impl Catalog {
     /// Fails if the served tables and functions have different prefixes.

@@ -4,11 +4,11 @@ use serde::Deserialize;
 
 use super::internal_object;
 use crate::{
+    model::{FenceSource, Function, FunctionFence, RowError, ServedOutline},
     rows::{
         fence_check::FenceType,
         types::{TypeOid, Types},
     },
-    store::{FenceSource, Function, FunctionFence, RowError, ServedOutline},
 };
 
 /// A function as `function.sql` describes it.

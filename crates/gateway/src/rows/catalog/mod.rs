@@ -33,7 +33,7 @@ pub(super) use self::{
     table::{Column, TableDefinition, UniqueIndex, UniqueIndexKind},
 };
 use super::types::Types;
-use crate::store::{
+use crate::model::{
     FenceSetting, Function, RowError, Served, ServedFinding, ServedOutline, SessionSettings, StoreError,
     Table,
 };

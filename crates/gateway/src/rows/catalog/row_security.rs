@@ -6,7 +6,7 @@ use serde::Deserialize;
 use sqlx::{FromRow, types::Json};
 
 use super::{Catalog, FunctionDefinition, TableDefinition};
-use crate::store::Function;
+use crate::model::Function;
 
 /// The result of `row_security.sql`.
 #[derive(FromRow)]

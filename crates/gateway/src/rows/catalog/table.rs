@@ -11,11 +11,11 @@ use super::{
     internal_object,
 };
 use crate::{
+    model::{FenceSource, RowError, ServedOutline, Table, TableFence},
     rows::{
         fence_check::{FenceField, FenceType},
         types::{Shape, TypeOid, Types},
     },
-    store::{FenceSource, RowError, ServedOutline, Table, TableFence},
 };
 
 /// A relation as `table.sql` describes it.

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use fencegate::PrimaryPool;
 use tokio::sync::OnceCell;
 
-use crate::store::{RowError, SessionSettings, StoreError};
+use crate::model::{RowError, SessionSettings, StoreError};
 
 #[derive(Default)]
 pub(super) struct TimeSettingsSource {

@@ -11,17 +11,9 @@ use fencegate::DatabaseError;
 use fencegate::internal::api::store_types::{Condition, Version};
 use sha2::{Digest, Sha256};
 
-use crate::{
-    request::transaction::{Operation, RecordOperation, Transaction},
-    rows::{
-        columns::Members,
-        function::FunctionCall,
-        operation::{BulkOperation, Resolution, RowChange, RowOperation},
-    },
-    store::{
-        error::StoreError,
-        write::{Change, WriteResult},
-    },
+use super::{
+    BulkOperation, Change, FunctionCall, Members, Operation, RecordOperation, Resolution, RowChange,
+    RowOperation, StoreError, Transaction, WriteResult,
 };
 
 /// The idempotency key of a request.

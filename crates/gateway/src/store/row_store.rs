@@ -5,15 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use fencegate::internal::api::store_types::RowKey;
 
-use crate::{
-    rows::{
-        finding::ServedFinding,
-        function::Function,
-        operation::{JsonRow, Limits, Reader, Served, ServedOutline, SessionSettings},
-        query::{RowPage, RowQuery},
-        table::Table,
-    },
-    store::error::StoreError,
+use crate::model::{
+    Function, JsonRow, Limits, Reader, RowPage, RowQuery, Served, ServedFinding, ServedOutline,
+    SessionSettings, StoreError, Table,
 };
 
 /// Checks and reads the user's tables. The default methods are those of a store that cannot serve any.

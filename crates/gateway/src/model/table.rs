@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use fencegate::{FenceName, internal::text};
 
-use crate::rows::{error::RowError, fence_source::FenceSource};
+use super::{FenceSource, RowError};
 
 /// A table whose rows the gateway serves.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,15 +6,7 @@ use fencegate::internal::api::store_types::{Condition, RowKey, Version};
 use fencegate::{FenceName, internal::types::token::TokenDigest};
 use serde_json::value::RawValue;
 
-use crate::{
-    rows::{
-        columns::{Columns, Members, RowBatch},
-        fence_setting::FenceSetting,
-        function::Function,
-        table::{Table, TableFence},
-    },
-    store::write::WriteResult,
-};
+use super::{Columns, FenceSetting, Function, Members, RowBatch, Table, TableFence, WriteResult};
 
 /// A table or a function that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq)]

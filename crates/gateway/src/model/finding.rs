@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::rows::error::RowError;
+use super::RowError;
 
 /// Something that the operator should know about a served table or function.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use fencegate::{DatabaseError, Error, FenceName, Refusal, internal::api::store_types::Version};
 
-use crate::{records::merge_patch::MergeError, rows::error::RowError};
+use super::{MergeError, RowError};
 
 /// Why a request to the store has failed.
 #[derive(Debug, thiserror::Error)]

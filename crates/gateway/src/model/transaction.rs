@@ -12,17 +12,9 @@ use std::{
 use fencegate::internal::api::store_types::{Condition, Value, Version};
 use fencegate::{FenceName, RecordKey, Token, internal::types::token::TokenDigest};
 
-use crate::{
-    records::merge_patch::MergeError,
-    rows::{
-        function::FunctionCall,
-        operation::{BulkOperation, Limits, RowOperation, Served},
-        result_memory::ResultMemory,
-    },
-    store::{
-        error::StoreError,
-        write::{Change, Write, WriteResult},
-    },
+use super::{
+    BulkOperation, Change, FunctionCall, Limits, MergeError, ResultMemory, RowOperation, Served, StoreError,
+    Write, WriteResult,
 };
 
 /// Several writes that are applied atomically, each under the token of its fence.

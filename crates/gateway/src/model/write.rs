@@ -12,7 +12,7 @@ use fencegate::{
 };
 use time::OffsetDateTime;
 
-use crate::records::merge_patch::MergePatch;
+use super::MergePatch;
 
 /// A record's metadata, as a list of records returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::{str::FromStr, sync::Arc};
 
 use fencegate::FenceName;
 
-use crate::rows::{columns::Columns, error::RowError, fence_source::FenceSource, table::split_name};
+use super::{Columns, FenceSource, RowError, table::split_name};
 
 /// A function of the user's that the gateway calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
