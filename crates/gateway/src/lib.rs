@@ -12,8 +12,8 @@
 pub mod http;
 mod model;
 mod records;
-mod request;
 mod rows;
+mod session;
 pub mod store;
 
 pub use self::store::connect::{open, open_sources};

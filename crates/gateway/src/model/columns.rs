@@ -106,13 +106,13 @@ impl fmt::Debug for Columns {
 
 /// The JSON objects of many rows.
 #[derive(Clone, Default)]
-pub struct RowBatch {
+pub struct BulkRows {
     json: String,
     /// The offset of each row. A row may have as few as two bytes.
     starts: Vec<u32>,
 }
 
-impl RowBatch {
+impl BulkRows {
     /// Returns an empty batch with memory for so many bytes of JSON.
     pub fn with_capacity(bytes: usize) -> Self {
         Self {
@@ -150,8 +150,8 @@ impl RowBatch {
 }
 
 /// Shows only the size, because values may be secret.
-impl fmt::Debug for RowBatch {
+impl fmt::Debug for BulkRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RowBatch({} rows)", self.count())
+        write!(f, "BulkRows({} rows)", self.count())
     }
 }

@@ -23,7 +23,7 @@ pub use fencegate::internal::api::{
 };
 
 pub use self::{
-    columns::{Columns, Members, RowBatch},
+    columns::{BulkRows, Columns, Members},
     error::StoreError,
     fence_setting::FenceSetting,
     fence_source::FenceSource,

@@ -6,7 +6,7 @@ use fencegate::internal::api::store_types::{Condition, RowKey, Version};
 use fencegate::{FenceName, internal::types::token::TokenDigest};
 use serde_json::value::RawValue;
 
-use super::{Columns, FenceSetting, Function, Members, RowBatch, Table, TableFence, WriteResult};
+use super::{BulkRows, Columns, FenceSetting, Function, Members, Table, TableFence, WriteResult};
 
 /// A table or a function that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -109,7 +109,7 @@ pub struct BulkOperation {
     /// The table of the rows.
     pub table: Arc<Table>,
     /// The rows, in the order of the request.
-    pub rows: RowBatch,
+    pub rows: BulkRows,
     /// What to do if a row already exists. With `None`, an existing row fails the write.
     pub resolution: Option<Resolution>,
     /// The unique columns by which existing rows are found; `None` for the primary key.

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     model::{RowError, RowKey, RowOperation, TableFence, Violation},
-    request::statement::{Parameters, RequestRejection, Statement, all_of, constant},
+    session::statement::{Parameters, RequestRejection, Statement, all_of, constant},
 };
 
 macro_rules! has_json_settings {

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     model::{FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult},
-    request::statement::Parameters,
+    session::statement::Parameters,
 };
 
 impl RowWriter<'_> {

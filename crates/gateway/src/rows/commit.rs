@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 use super::{Reread, Rereads, RowWriter, classify, failure::malformed_result, set_immediate};
 use crate::{
     model::{RowKey, StoreError, Version, WriteResult},
-    request::{
+    session::{
         idempotency::{RequestKey, ResponseSql, join_bodies, send_body},
         statement::{Parameters, literal},
     },

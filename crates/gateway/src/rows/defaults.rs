@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use sqlx::FromRow;
 
 use super::builder::Scope;
-use crate::request::request_session::RequestSession;
+use crate::session::request_session::RequestSession;
 
 /// The default or generation expression of each column that has one, keyed by the column's name.
 pub(super) type Defaults = HashMap<String, ColumnDefault>;

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     model::{RowError, RowKey, StoreError, Version, Violation},
-    request::{
+    session::{
         outdated_plans::is_outdated_plan,
         request_session::RequestSession,
         statement::{RequestRejection, Statement, classify_own},

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     model::RowChange,
-    request::statement::{RequestRejection, Statement, all_of, literal},
+    session::statement::{RequestRejection, Statement, all_of, literal},
 };
 
 /// Where the value comes from if a row omits an input.

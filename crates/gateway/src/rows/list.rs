@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     model::{Filter, Predicate, Reader, RowError, RowPage, RowQuery, Served, StoreError, Table},
-    request::{
+    session::{
         caller::Caller,
         request_session::RequestSession,
         runner::{Prepared, Request},

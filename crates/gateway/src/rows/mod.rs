@@ -45,7 +45,7 @@ use self::{
 };
 use crate::{
     model::{Operation, Transaction},
-    request::{
+    session::{
         caller::Caller,
         idempotency::RequestKey,
         request_session::RequestSession,

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     model::{JsonRow, Reader, RowError, RowKey, Served, StoreError, Table, Version, Violation},
-    request::{
+    session::{
         caller::Caller,
         request_session::RequestSession,
         runner::{Prepared, Request},

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     model::StoreError,
-    request::{request_session::RequestSession, statement::RequestRejection},
+    session::{request_session::RequestSession, statement::RequestRejection},
 };
 
 /// Begins a read. Returns a condition that its statement must evaluate, even if no row matches. Returns

@@ -6,7 +6,7 @@ use sqlx::{Row, postgres::PgRow};
 use super::row_request::RowRequest;
 use crate::{
     model::{RowChange, RowKey, Version, WriteResult},
-    request::{idempotency::ResponseSql, statement::Parameters},
+    session::{idempotency::ResponseSql, statement::Parameters},
 };
 
 /// The SQL subscript of the key's first value.

@@ -3,7 +3,7 @@
 use super::builder::{ColumnValue, ROW_VERSION, Scope, StatementBuilder};
 use crate::{
     model::{Condition, RowChange, RowError, RowKey, RowOperation},
-    request::statement::{RequestRejection, all_of},
+    session::statement::{RequestRejection, all_of},
 };
 
 /// A condition that forces a durable commit. A write that changes nothing needs it, because its success may

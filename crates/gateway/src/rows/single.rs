@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     model::{Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Violation, WriteResult},
-    request::statement::{RequestRejection, Statement, all_of},
+    session::statement::{RequestRejection, Statement, all_of},
 };
 
 impl<'a> RowWriter<'a> {

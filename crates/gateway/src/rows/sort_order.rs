@@ -8,10 +8,9 @@
 //! rows after a position are therefore split into [`Ranges`], whose conditions have no `or`.
 
 use super::builder::{ColumnValue, Scope, StatementBuilder};
-use crate::model::{Filter, Predicate, SortColumn};
 use crate::{
-    model::{RowError, RowKey, Violation},
-    request::statement::all_of,
+    model::{Filter, Predicate, RowError, RowKey, SortColumn, Violation},
+    session::statement::all_of,
 };
 
 /// The prefix of each value in a position that is not part of the key. It distinguishes the empty string from

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::whole_number;
-use crate::request::request_session::TimeSettings;
+use crate::session::request_session::TimeSettings;
 
 /// Postgres rejects an array with more dimensions.
 const MAX_DIMENSIONS: usize = 6;

@@ -7,8 +7,7 @@ use fencegate::{
     internal::connect::{MAX_CONNECTIONS, OpenDatabase, UrlSource, open_locks, sqlite_file},
 };
 
-use super::{Store, postgres::PostgresStore};
-use crate::records::sqlite::SqliteStore;
+use super::{Store, postgres::PostgresStore, sqlite::SqliteStore};
 
 /// Like [`fencegate::connect`], and also returns the store for the records in the same database.
 pub async fn open(store: &str, locks: Option<&str>) -> Result<(Locks, Arc<dyn Store>), ConnectError> {

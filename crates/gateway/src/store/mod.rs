@@ -3,8 +3,10 @@
 //! Each write checks the current token in its own transaction.
 
 pub(crate) mod connect;
+mod pending_transaction;
 pub mod postgres;
 mod row_store;
+mod sqlite;
 
 use std::fmt;
 

@@ -19,16 +19,17 @@ use fencegate::{
 };
 use sqlx::{Row, postgres::PgRow};
 
-use super::{
-    BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Reader, Record, RecordInfo, RowKey, RowPage,
-    RowQuery, RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Store, StoreError, StoreLoad,
-    Table, Transaction, TransactionOutcome, Value, Version,
-};
+use super::{RowStore, Store, pending_transaction::PendingTransaction};
 pub use crate::rows::citus;
 use crate::{
+    model::{
+        BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Reader, Record, RecordInfo, RowKey,
+        RowPage, RowQuery, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, StoreLoad,
+        Table, Transaction, TransactionOutcome, Value, Version,
+    },
     records::postgres::group_commit::GroupCommit,
-    request::{self, pending_transaction::PendingTransaction, runner::Runner},
     rows::{ListRequest, ReadRequest, RowBatches, exhaustion_warning::ExhaustionWarning},
+    session::{idempotency, runner::Runner},
 };
 
 /// How long a health check waits for the pool before it looks for the cause. sqlx would report only a
@@ -204,7 +205,7 @@ impl Store for PostgresStore {
     }
 
     async fn delete_expired_keys(&self) -> Result<u64, StoreError> {
-        request::idempotency::delete_expired(&self.pool).await
+        idempotency::delete_expired(&self.pool).await
     }
 
     fn has_group_commit(&self) -> bool {

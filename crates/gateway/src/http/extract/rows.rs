@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use tokio::task::coop;
 
 use super::body::{BoundedList, malformed_body, without_surroundings};
-use crate::store::{Columns, RowBatch};
+use crate::store::{BulkRows, Columns};
 
 /// The maximum number of rows in one request.
 const MAX_ROWS: usize = 100_000;
@@ -62,7 +62,7 @@ pub fn require_json(body: &[u8], media_type: &str) -> Result<(), ApiError> {
 
 /// The rows of a body that is a JSON array, JSON Lines or one object.
 pub struct RowsBody {
-    pub rows: RowBatch,
+    pub rows: BulkRows,
     pub places: RowPlaces,
 }
 
@@ -100,7 +100,7 @@ impl RowsBody {
             return Err(ApiError::new(BODY_TOO_LARGE, detail));
         }
         let is_lone = objects.len() == 1 && matches!(places, RowPlaces::Lines(_));
-        let mut rows = RowBatch::with_capacity(body.len());
+        let mut rows = BulkRows::with_capacity(body.len());
         for (index, object) in objects.into_iter().enumerate() {
             // Lets this thread serve other requests in between, such as renewals.
             coop::consume_budget().await;

@@ -17,7 +17,7 @@ use sqlx::Row;
 
 use crate::{
     model::{RecordId, RecordState, StoreError, Transaction, Value, Version, WriteResult},
-    request::{
+    session::{
         request_session::RequestSession,
         statement::{Parameters, classify_own, enter_fences},
     },

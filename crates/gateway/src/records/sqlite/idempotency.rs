@@ -60,7 +60,7 @@ pub(super) async fn store_answer(
 }
 
 /// Deletes expired keys, and returns their number.
-pub(super) async fn delete_expired(file: &SqliteFile) -> Result<u64, StoreError> {
+pub(crate) async fn delete_expired(file: &SqliteFile) -> Result<u64, StoreError> {
     let mut transaction = file.begin().await?;
     let deleted = sqlx::query("delete from idempotency_key where expires_at <= $1")
         .bind(now())

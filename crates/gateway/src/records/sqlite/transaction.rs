@@ -19,7 +19,7 @@ use crate::model::{
 };
 
 /// Runs a transaction: all of its operations, or none.
-pub(super) async fn run(
+pub(crate) async fn run(
     file: &SqliteFile,
     transaction: &Transaction,
     key: Option<&IdempotencyKey>,

@@ -29,12 +29,12 @@ use crate::{
     model::{
         BatchObserver, BatchStats, Operation, Served, StoreError, Table, Transaction, TransactionOutcome,
     },
-    request::{
+    session::{
         caller::Caller,
-        connection_share::ConnectionPermit,
         idempotency::RequestKey,
         request_session::RequestSession,
         runner::{Prepared, Request, Runner},
+        session_pool::ConnectionPermit,
     },
 };
 

@@ -8,16 +8,16 @@
 
 use crate::{
     model::{Condition, RowChange, RowKey, RowOperation, Transaction},
-    request::{
-        idempotency::RequestKey,
-        statement::{RequestRejection, all_of},
-    },
     rows::{
         Definitions,
         builder::{ROW_VERSION, Scope, StatementBuilder},
         catalog::DefinitionChecks,
         returned_row,
         row_request::{RowRequest, meets_condition},
+    },
+    session::{
+        idempotency::RequestKey,
+        statement::{RequestRejection, all_of},
     },
 };
 

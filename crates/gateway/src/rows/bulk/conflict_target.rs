@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use sqlx::Row;
 
 use crate::{
-    request::request_session::RequestSession,
     rows::catalog::{TableDefinition, UniqueIndex, UniqueIndexKind},
+    session::request_session::RequestSession,
 };
 
 pub(super) struct ConflictTarget<'a> {

@@ -11,8 +11,8 @@ use fencegate::internal::database::SqlState;
 use super::{BEGIN_STATEMENT, Bulk, BulkError, in_row};
 use crate::{
     model::StoreError,
-    request::statement::RequestRejection,
     rows::{RowWriter, failure},
+    session::statement::RequestRejection,
 };
 
 /// What happened when some of the rows were written again.

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     model::{BulkOperation, Resolution, StoreError, WriteResult, WrittenRows},
-    request::statement::{RequestRejection, all_of},
+    session::statement::{RequestRejection, all_of},
 };
 
 /// Sets a savepoint, so that the next statement can be rolled back alone.

@@ -10,7 +10,7 @@
 use sqlx::Row;
 
 use super::Bulk;
-use crate::request::request_session::RequestSession;
+use crate::session::request_session::RequestSession;
 
 /// Makes the statement fail unless it has either inserted or checked each row.
 pub(super) struct SkipCheck<'a> {

@@ -10,7 +10,7 @@ use tokio::task::coop;
 
 use super::in_row;
 use crate::{
-    model::{RowBatch, StoreError},
+    model::{BulkRows, StoreError},
     rows::{
         builder::{ColumnValue, Scope, StatementBuilder},
         generated_fence::FenceInputs,
@@ -42,7 +42,7 @@ impl<'a> RowSource<'a> {
     /// the table computes them.
     pub(super) async fn new(
         scope: Scope<'a>,
-        rows: &'a RowBatch,
+        rows: &'a BulkRows,
         indexes: &[usize],
         fence_inputs: FenceInputs<'a>,
     ) -> Result<Self, StoreError> {

@@ -9,12 +9,12 @@
 use super::{Bulk, skipped_rows::SkipCheck, source::RowSource};
 use crate::{
     model::Resolution,
-    request::statement::{RequestRejection, Statement, all_of},
     rows::{
         builder::StatementBuilder,
         catalog::{DefinitionChecks, TableDefinition},
         defaults::Defaults,
     },
+    session::statement::{RequestRejection, Statement, all_of},
 };
 
 /// Resets the count of the rows that `on conflict` updates or checks. The count is kept in a setting, because

@@ -7,7 +7,7 @@ use fencegate::FenceName;
 use super::{FunctionDefinition, TableDefinition};
 use crate::{
     model::{FenceSetting, Function, Reader, Served, Table},
-    request::{caller::Caller, request_session::TimeSettings},
+    session::{caller::Caller, request_session::TimeSettings},
 };
 
 /// The definitions of one request, by the names that requests use.

@@ -3,8 +3,8 @@
 
 use super::fingerprint::Fingerprint;
 use crate::{
-    request::statement::{RequestRejection, constant},
     rows::types::{Type, TypeOid, Types},
+    session::statement::{RequestRejection, constant},
 };
 
 #[derive(PartialEq)]

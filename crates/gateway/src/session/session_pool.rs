@@ -31,7 +31,7 @@ const RESERVED_FOR_TABLE: usize = 2;
 /// How long a session may stay idle while the pool is starved.
 const MAX_IDLE_IF_STARVED: Duration = Duration::from_secs(1);
 
-pub(super) struct ConnectionShare {
+pub(super) struct SessionPool {
     pool: PrimaryPool,
     queue: Semaphore,
     common: Arc<Semaphore>,
@@ -50,12 +50,12 @@ pub(super) struct ConnectionShare {
 pub(crate) struct ConnectionPermit {
     /// When the request began to wait for it.
     pub(super) requested_at: Instant,
-    share: Arc<ConnectionShare>,
+    share: Arc<SessionPool>,
     _connection: OwnedSemaphorePermit,
     _reservation: Option<[OwnedSemaphorePermit; 2]>,
 }
 
-impl ConnectionShare {
+impl SessionPool {
     pub(super) fn new(pool: PrimaryPool) -> Self {
         let PoolShares { common, reserved, .. } = pool.shares();
         let idle = Arc::default();

@@ -12,19 +12,19 @@ use fencegate::{
     },
 };
 
-use super::{
-    caller::Caller,
-    idempotency::RequestKey,
-    request_session::RequestSession,
-    runner::{Prepared, Request},
-    statement::{Parameters, classify_own},
-};
 use crate::{
     model::{
         IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome, WriteResult,
     },
     records::postgres as records,
     rows::{self, Definitions, PreparedBulk, RowWriter},
+    session::{
+        caller::Caller,
+        idempotency::RequestKey,
+        request_session::RequestSession,
+        runner::{Prepared, Request},
+        statement::{Parameters, classify_own},
+    },
 };
 
 pub(crate) struct PendingTransaction<'a> {

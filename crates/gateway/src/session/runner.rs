@@ -16,9 +16,9 @@ use tokio::{
 
 use super::{
     caller::Caller,
-    connection_share::{ConnectionPermit, ConnectionShare},
     request_session::RequestSession,
     session_marker::STOP_TIMEOUT,
+    session_pool::{ConnectionPermit, SessionPool},
 };
 use crate::{
     model::{RowError, Served, StoreError},
@@ -86,14 +86,14 @@ enum SessionFault {
 
 pub(crate) struct Runner {
     pool: PrimaryPool,
-    connections: Arc<ConnectionShare>,
+    connections: Arc<SessionPool>,
     catalog: Catalog,
 }
 
 impl Runner {
     pub(crate) fn new(pool: PrimaryPool) -> Self {
         Self {
-            connections: Arc::new(ConnectionShare::new(pool.clone())),
+            connections: Arc::new(SessionPool::new(pool.clone())),
             catalog: Catalog::new(pool.clone()),
             pool,
         }
@@ -117,7 +117,7 @@ impl Runner {
         self.run_admitted(request, Instant::now() + timeout, None).await
     }
 
-    /// See [`ConnectionShare::admit`].
+    /// See [`SessionPool::admit`].
     pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, DatabaseError> {
         self.connections.admit()
     }
