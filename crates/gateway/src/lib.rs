@@ -3,8 +3,8 @@
 //! This crate is a part of the program `fencegate`, and any release may change its API. Applications use the
 //! crate `fencegate`.
 //!
-//! A request passes [`http`], which calls a [`store::Store`]. In Postgres, `request` then runs it on a
-//! session, and `records` or `rows` has its statements.
+//! A request passes [`http`], which calls a [`store::Store`]. In Postgres, `records` or `rows` builds its
+//! statements, and `session` runs them. `model` has the types that these layers exchange.
 
 #![forbid(unsafe_code)]
 #![warn(clippy::match_bool)]

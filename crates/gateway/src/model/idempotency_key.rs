@@ -33,6 +33,15 @@ pub struct TransactionOutcome {
     pub is_replayed: bool,
 }
 
+impl From<WriteResult> for TransactionOutcome {
+    fn from(written: WriteResult) -> Self {
+        Self {
+            written: vec![written],
+            is_replayed: false,
+        }
+    }
+}
+
 impl IdempotencyKey {
     /// Creates the key that a client sent with a write of this kind. `path` names the target of the write,
     /// such as a fence and a record. Only a hash of the client, kind, path and key is stored.

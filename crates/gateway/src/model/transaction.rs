@@ -1,7 +1,7 @@
 //! Transactions: several operations under several tokens, applied atomically.
 //!
 //! All stores share this code for records. A store locks and reads the records, [`Transaction::apply`]
-//! computes their final state, and the store writes that state. Only the group commit of Postgres bypasses
+//! computes their final state, and the store writes that state. Only a batch in Postgres bypasses
 //! it, for a single put or delete without an idempotency key.
 
 use std::{

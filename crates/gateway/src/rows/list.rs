@@ -5,26 +5,20 @@
 //! that repeats its filter therefore repeats a statement, which the session keeps prepared if it has room.
 
 use async_trait::async_trait;
-use fencegate::{FenceName, internal::database::SqlState};
+use fencegate::internal::database::SqlState;
 use sqlx::{FromRow, Row, postgres::PgRow};
 
 use super::{
-    Definitions,
+    ReadRequest, Selection,
     builder::{ColumnValue, HAS_JSON_SETTINGS, Scope, StatementBuilder},
     failure,
     read::ambiguous_key,
-    read_token,
     sort_order::{Ranges, SortOrder},
     types::Shape,
 };
 use crate::{
-    model::{Filter, Predicate, Reader, RowError, RowPage, RowQuery, Served, StoreError, Table},
-    session::{
-        caller::Caller,
-        request_session::RequestSession,
-        runner::{Prepared, Request},
-        statement::all_of,
-    },
+    model::{Filter, Predicate, RowError, RowPage, RowQuery, StoreError},
+    session::{request_session::RequestSession, statement::all_of},
 };
 
 /// SQLSTATEs of a filter that does not fit the type of its column: no such operator, and a type mismatch.
@@ -36,52 +30,19 @@ const MAX_PREPARED_FILTER_LENGTH: usize = 2048;
 /// The special inputs of dates and times whose meaning changes.
 const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
-pub(crate) struct ListRequest<'a> {
-    pub table: &'a Table,
-    pub reader: Reader<'a>,
-    pub query: &'a RowQuery,
-    pub max_length: usize,
-}
-
 #[async_trait]
-impl Request for ListRequest<'_> {
-    type Output = RowPage;
+impl Selection for RowQuery {
+    type Rows = RowPage;
 
-    const WRITES: bool = false;
-
-    fn fence(&self) -> Option<&FenceName> {
-        Some(self.reader.fence)
-    }
-
-    fn served(&self) -> Vec<Served<'_>> {
-        vec![Served::Table(self.table)]
-    }
-
-    fn caller(&self, definitions: &Definitions) -> Option<Caller> {
-        definitions.caller_of_read(self.reader, self.table)
-    }
-
-    async fn attempt(
-        &self,
-        session: &mut RequestSession,
-        definitions: &Definitions,
-        _: Prepared<'_>,
-    ) -> Result<RowPage, StoreError> {
-        let result = self.read(session, definitions).await;
-        read_token::finish(session, self.reader.fence, self.reader.token, result).await
-    }
-}
-
-impl ListRequest<'_> {
     async fn read(
         &self,
+        request: &ReadRequest<'_, Self>,
         session: &mut RequestSession,
-        definitions: &Definitions,
     ) -> Result<RowPage, StoreError> {
-        let scope = Scope::new(definitions.table(self.table), self.reader.fence)?;
-        let list = List::new(scope, self.query, self.max_length)?;
+        let scope = request.scope()?;
+        let list = List::new(scope, self, request.max_length)?;
         let mut sql = StatementBuilder::new(scope);
-        let check = read_token::begin(session, scope, self.reader.token, &mut sql).await?;
+        let check = request.begin(session, &mut sql).await?;
         let error = match list.fetch(session, sql, check).await {
             Ok(rows) => return list.page(rows.first().ok_or(sqlx::Error::RowNotFound)?),
             Err(error) => error,
@@ -89,7 +50,7 @@ impl ListRequest<'_> {
         let is_unsuitable = SqlState::of(&error).is_some_and(|code| UNSUITABLE_FILTER.contains(&code));
         Err(match failure::violation(&error).filter(|_| is_unsuitable) {
             Some(mut violation) => {
-                let subject = if self.query.order.is_empty() {
+                let subject = if self.order.is_empty() {
                     "a filter"
                 } else {
                     "a filter or the order"

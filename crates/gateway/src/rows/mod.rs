@@ -18,7 +18,7 @@ mod fence_check;
 mod generated_fence;
 mod list;
 mod read;
-mod read_token;
+mod read_request;
 mod returned_row;
 mod row_request;
 mod single;
@@ -35,8 +35,7 @@ pub(crate) use self::{
     batch::RowBatches,
     bulk::{BEGIN_BULK, PreparedBulk},
     catalog::{Catalog, Definitions},
-    list::ListRequest,
-    read::ReadRequest,
+    read_request::{ReadRequest, Selection},
 };
 use self::{
     bulk::Bulk,

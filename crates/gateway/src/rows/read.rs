@@ -1,72 +1,38 @@
 //! The read of one row.
 
 use async_trait::async_trait;
-use fencegate::FenceName;
 use sha2::{Digest, Sha256};
 use sqlx::Row;
 
 use super::{
-    Definitions,
-    builder::{ROW_JSON, Scope, StatementBuilder, at_most},
-    failure, read_token,
+    ReadRequest, Selection,
+    builder::{ROW_JSON, StatementBuilder, at_most},
+    failure,
 };
 use crate::{
-    model::{JsonRow, Reader, RowError, RowKey, Served, StoreError, Table, Version, Violation},
-    session::{
-        caller::Caller,
-        request_session::RequestSession,
-        runner::{Prepared, Request},
-    },
+    model::{JsonRow, RowError, RowKey, StoreError, Version, Violation},
+    session::request_session::RequestSession,
 };
 
-pub(crate) struct ReadRequest<'a> {
-    pub table: &'a Table,
-    pub reader: Reader<'a>,
-    pub key: &'a RowKey,
-    pub max_length: usize,
-}
-
 #[async_trait]
-impl Request for ReadRequest<'_> {
-    type Output = Option<JsonRow>;
+impl Selection for RowKey {
+    type Rows = Option<JsonRow>;
 
-    const WRITES: bool = false;
-
-    fn fence(&self) -> Option<&FenceName> {
-        Some(self.reader.fence)
-    }
-
-    fn served(&self) -> Vec<Served<'_>> {
-        vec![Served::Table(self.table)]
-    }
-
-    fn caller(&self, definitions: &Definitions) -> Option<Caller> {
-        definitions.caller_of_read(self.reader, self.table)
-    }
-
-    async fn attempt(
-        &self,
-        session: &mut RequestSession,
-        definitions: &Definitions,
-        _: Prepared<'_>,
-    ) -> Result<Option<JsonRow>, StoreError> {
-        let result = self.read(session, definitions).await;
-        read_token::finish(session, self.reader.fence, self.reader.token, result).await
-    }
-}
-
-impl ReadRequest<'_> {
+    /// ```sql
+    /// select null::text where not <the token is current>
+    ///  union all (select to_json(t.*)::text from invoice t where t.tenant = $1 and t.id = $2::int limit 2)
+    /// ```
     async fn read(
         &self,
+        request: &ReadRequest<'_, Self>,
         session: &mut RequestSession,
-        definitions: &Definitions,
     ) -> Result<Option<JsonRow>, StoreError> {
-        let scope = Scope::new(definitions.table(self.table), self.reader.fence)?;
-        let key = scope.own_key(self.key)?;
+        let scope = request.scope()?;
+        let key = scope.own_key(self)?;
         let mut sql = StatementBuilder::new(scope);
-        let (table, json) = (&scope.table.identifier, at_most(self.max_length, ROW_JSON));
+        let (table, json) = (&scope.table.identifier, at_most(request.max_length, ROW_JSON));
         let (is_own, has_key, types) = (sql.is_own(), sql.has_key(&key), sql.require_cached_types());
-        let check = read_token::begin(session, scope, self.reader.token, &mut sql).await?;
+        let check = request.begin(session, &mut sql).await?;
         let statement = {
             let query = format_args!(
                 "select {json} from {table} t where (select {types}) and {is_own} and {has_key} limit 2"

@@ -1,7 +1,10 @@
-//! How a request runs: its session, its share of the connections, its statements, and its timeout.
+//! How a request runs: its connection, its session, its idempotency key, and its timeout. The layers above
+//! build its statements.
 
+pub(crate) mod batcher;
 pub(crate) mod caller;
 pub(crate) mod idempotency;
+pub(crate) mod keyed_semaphore;
 pub(crate) mod outdated_plans;
 mod prepared_lists;
 pub(crate) mod request_session;

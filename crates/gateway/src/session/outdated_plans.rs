@@ -17,8 +17,6 @@ use fencegate::internal::database::SqlState;
 use sqlx::postgres::PgDatabaseError;
 use tokio::time::Instant;
 
-use crate::model::Served;
-
 /// How long retries pause after one has failed, and the minimum time between two retirements. Both limit the
 /// logins that a faulty function can cost. During a pause, a migration causes errors, so it must be short.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -37,22 +35,22 @@ pub(crate) fn is_outdated_plan(error: &sqlx::Error) -> bool {
 #[derive(Default)]
 pub(super) struct OutdatedPlans {
     /// When a retry last failed like its first attempt, for each list of tables and functions.
-    failed_at: HashMap<Vec<String>, Instant>,
+    failed_at: HashMap<String, Instant>,
     /// Sessions that were opened before this time are retired.
     retired_before: Option<Instant>,
 }
 
 impl OutdatedPlans {
     /// Returns whether a request that has met an outdated plan may be retried on a new session.
-    pub(super) fn allows_retry(&self, served: &[Served<'_>]) -> bool {
-        is_pause_over(self.failed_at.get(&names(served)).copied())
+    pub(super) fn allows_retry(&self, names: &[&str]) -> bool {
+        is_pause_over(self.failed_at.get(&names.join(",")).copied())
     }
 
     /// Records the result of a retry, whose session was opened at `opened_at`.
-    pub(super) fn record_retry(&mut self, served: &[Served<'_>], opened_at: Instant, has_failed_again: bool) {
+    pub(super) fn record_retry(&mut self, names: &[&str], opened_at: Instant, has_failed_again: bool) {
         if has_failed_again {
             self.failed_at.retain(|_, time| time.elapsed() < PAUSE);
-            self.failed_at.insert(names(served), Instant::now());
+            self.failed_at.insert(names.join(","), Instant::now());
         } else if is_pause_over(self.retired_before) {
             self.retire_before(opened_at);
         }
@@ -67,10 +65,6 @@ impl OutdatedPlans {
     pub(super) fn is_retired(&self, opened_at: Instant) -> bool {
         self.retired_before.is_some_and(|time| opened_at < time)
     }
-}
-
-fn names(served: &[Served<'_>]) -> Vec<String> {
-    served.iter().map(|served| served.name().to_owned()).collect()
 }
 
 fn is_pause_over(start: Option<Instant>) -> bool {

@@ -5,75 +5,58 @@
 //! [`DatabaseError::OutcomeUnknown`], after which the statement may still be running. After
 //! `StoreError::Unconfirmed`, the request may already have committed.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use fencegate::{DatabaseError, FenceName, PrimaryPool, internal::runtime::retry::Backoff};
-use tokio::{
-    sync::SemaphorePermit,
-    time::{Instant, sleep, timeout, timeout_at},
-};
+use fencegate::{DatabaseError, PrimaryPool};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     caller::Caller,
-    request_session::RequestSession,
+    request_session::{RequestSession, TimeSettings},
     session_marker::STOP_TIMEOUT,
     session_pool::{ConnectionPermit, SessionPool},
 };
-use crate::{
-    model::{RowError, Served, StoreError},
-    rows::{Catalog, Definitions, PreparedBulk},
-};
-
-/// The first and the longest pause between two attempts. A request holds no connection meanwhile.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-
-/// How many times a serialization failure or a deadlock is retried. A trigger may raise one every time.
-const MAX_CONFLICT_RETRIES: u32 = 3;
+use crate::model::StoreError;
 
 const NO_ANSWER: &str = "the server did not answer in time";
 
-/// The encoded rows of a bulk write. An encoding error is reported only after the idempotency key and the
-/// token are checked, because a replayed response or a refusal takes precedence.
-pub(crate) type Prepared<'a> = Option<Result<PreparedBulk<'a>, StoreError>>;
-
-/// A read or a transaction.
+/// A read, a transaction or a batch.
 #[async_trait]
-pub(crate) trait Request: Sync {
+pub(crate) trait Request: Send + Sync {
     type Output: Send;
 
-    /// Whether it commits anything.
+    /// Whether it is meant to commit anything.
     const WRITES: bool;
 
-    /// The fence whose share of the reserved connections the request may use, if no common one is free.
-    fn fence(&self) -> Option<&FenceName>;
-
-    /// The tables and functions that it uses.
-    fn served(&self) -> Vec<Served<'_>>;
-
-    /// For whom it runs at first. `None` if it is plain, so that it needs neither settings nor a reset.
-    fn caller(&self, definitions: &Definitions) -> Option<Caller>;
-
-    /// Does slow work, such as encoding rows, before the request gets a session. A session that sat idle
+    /// Does slow work, such as encoding rows, before each attempt gets its session. A session that sat idle
     /// meanwhile could be mistaken for a lost one, or be closed by an idle timeout.
-    async fn prepare<'a>(&'a self, _definitions: &'a Definitions) -> Prepared<'a> {
-        None
-    }
+    async fn prepare(&mut self) {}
 
     /// Runs all statements. A transaction that it leaves open is rolled back.
-    async fn attempt(
-        &self,
-        session: &mut RequestSession,
-        definitions: &Definitions,
-        prepared: Prepared<'_>,
-    ) -> Result<Self::Output, StoreError>;
+    async fn attempt(&mut self, session: &mut RequestSession) -> Result<Self::Output, StoreError>;
 
     /// Returns the stale token's refusal, if a new holder has terminated the request's session.
     async fn refusal_after_takeover(&self, _pool: &PrimaryPool) -> Option<StoreError> {
         None
     }
 }
+
+/// Which connections a request may use, and how its session is set up.
+#[derive(Clone)]
+pub(crate) struct RequestContext<'a> {
+    /// The fence and the first of the names limit its use of the reserved connections.
+    pub(crate) fence: &'a str,
+    /// The names of the user's objects that it uses.
+    pub(crate) names: Vec<&'a str>,
+    /// For whom it runs at first. `None` if it is plain, so that it needs neither settings nor a reset.
+    pub(crate) caller: Option<Caller>,
+    pub(crate) time_settings: Option<&'a TimeSettings>,
+    pub(crate) deadline: Instant,
+}
+
+/// A connection that several requests may use, one after the other.
+pub(crate) type LentPermit = Arc<tokio::sync::Mutex<ConnectionPermit>>;
 
 /// Why a request has failed in one session, although it may succeed in another.
 #[derive(Clone, Copy, PartialEq)]
@@ -86,143 +69,70 @@ enum SessionFault {
 
 pub(crate) struct Runner {
     pool: PrimaryPool,
-    connections: Arc<SessionPool>,
-    catalog: Catalog,
+    sessions: Arc<SessionPool>,
 }
 
 impl Runner {
     pub(crate) fn new(pool: PrimaryPool) -> Self {
         Self {
-            connections: Arc::new(SessionPool::new(pool.clone())),
-            catalog: Catalog::new(pool.clone()),
+            sessions: Arc::new(SessionPool::new(pool.clone())),
             pool,
         }
     }
 
-    pub(crate) fn catalog(&self) -> &Catalog {
-        &self.catalog
-    }
-
-    /// Runs a request, and retries it after a transient error.
-    ///
-    /// # Errors
-    /// Returns [`DatabaseError::Overloaded`] if too many requests wait for a connection, or if this one has
-    /// waited too long.
-    pub(crate) async fn run<R: Request>(
-        &self,
-        request: &R,
-        timeout: Duration,
-    ) -> Result<R::Output, StoreError> {
-        let _admitted = self.admit()?;
-        self.run_admitted(request, Instant::now() + timeout, None).await
-    }
-
-    /// See [`SessionPool::admit`].
-    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, DatabaseError> {
-        self.connections.admit()
-    }
-
-    /// Returns whether a request would get a connection without waiting.
-    pub(crate) fn has_free_connection(&self) -> bool {
-        self.connections.has_free_connection()
+    pub(crate) fn sessions(&self) -> &SessionPool {
+        &self.sessions
     }
 
     /// Waits for the right to use a connection.
-    pub(crate) async fn wait_for_connection(
-        &self,
-        request: &impl Request,
-        deadline: Instant,
-    ) -> Result<ConnectionPermit, DatabaseError> {
-        let (fence, served) = (request.fence().map_or("", FenceName::as_str), request.served());
-        let permit = self
-            .connections
-            .acquire(fence, served.first().map_or("", Served::name));
-        timeout_at(deadline, permit)
-            .await
-            .map_err(|_| DatabaseError::Overloaded)
+    pub(crate) async fn connection(&self, context: &RequestContext<'_>) -> ConnectionPermit {
+        let name = context.names.first().unwrap_or(&"");
+        self.sessions.acquire(context.fence, name).await
     }
 
-    /// Returns the definitions for a request, and retires the sessions that a migration has outdated.
-    pub(crate) async fn definitions(
+    /// Runs a request once, on the next free connection. That may be the `lent` one.
+    ///
+    /// # Errors
+    /// Returns [`DatabaseError::Overloaded`] if no connection is free before the deadline.
+    pub(crate) async fn run<R: Request>(
         &self,
-        served: &[Served<'_>],
-        deadline: Instant,
-    ) -> Result<Definitions, StoreError> {
-        let definitions = timeout_at(deadline, self.catalog.cached(served)).await;
-        let definitions = definitions.map_err(|_| no_answer())??;
-        if let Some(time) = self.catalog.sessions_outdated_at() {
-            self.connections.retire_sessions_before(time);
-        }
-        Ok(definitions)
-    }
-
-    /// Like [`Self::run`], for a caller that has called [`Self::admit`]. The first attempt uses `permit`.
-    pub(crate) async fn run_admitted<R: Request>(
-        &self,
-        request: &R,
-        deadline: Instant,
-        mut permit: Option<ConnectionPermit>,
+        request: &mut R,
+        context: &RequestContext<'_>,
+        lent: Option<LentPermit>,
     ) -> Result<R::Output, StoreError> {
-        let served = request.served();
-        let mut pauses = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-        let mut conflicts = 0;
-        let mut has_retried_race = false;
-        loop {
-            let definitions = self.definitions(&served, deadline).await?;
-            let permit = match permit.take() {
-                Some(permit) => permit,
-                None => self.wait_for_connection(request, deadline).await?,
-            };
-            let error = match self.attempt(request, permit, &definitions, deadline).await {
-                Ok(output) => return Ok(output),
-                Err(error) => error,
-            };
-            match error.cause() {
-                StoreError::Database(DatabaseError::Conflict(_)) if conflicts < MAX_CONFLICT_RETRIES => {
-                    conflicts += 1
+        let borrow = async move { Some(lent?.lock_owned().await) };
+        let (borrowed, own);
+        let permit = tokio::select! {
+            biased;
+            Some(permit) = borrow => {
+                if Instant::now() >= context.deadline {
+                    return Err(DatabaseError::Overloaded.into());
                 }
-                // Another writer may have inserted or changed the row just now.
-                StoreError::Row(RowError::Duplicate(_) | RowError::Skipped) if !has_retried_race => {
-                    has_retried_race = true
-                }
-                // A table may have been altered since its definition was read.
-                StoreError::Row(
-                    RowError::Invalid(_) | RowError::OtherFence(_) | RowError::UnknownSetting(_),
-                )
-                | StoreError::Database(DatabaseError::Refused(_))
-                    if Box::pin(self.catalog.current(&served)).await? != definitions => {}
-                // New code that lacks its tenant can raise any error before the statement checks for new
-                // code.
-                StoreError::Row(RowError::Constraint(_) | RowError::Forbidden(_))
-                    if request.caller(&definitions).is_none()
-                        && Box::pin(self.catalog.confirmed(&served)).await? != definitions => {}
-                _ => return Err(error),
+                borrowed = permit;
+                &*borrowed
             }
-            let pause = pauses.next_pause();
-            if Instant::now() + pause >= deadline {
-                return Err(error);
+            permit = timeout_at(context.deadline, self.connection(context)) => {
+                own = permit.map_err(|_| DatabaseError::Overloaded)?;
+                &own
             }
-            sleep(pause).await;
-        }
+        };
+        self.run_with(request, context, permit).await
     }
 
-    /// Runs a request once.
-    pub(crate) async fn attempt<R: Request>(
+    /// Runs a request once, on this connection.
+    pub(crate) async fn run_with<R: Request>(
         &self,
-        request: &R,
-        permit: ConnectionPermit,
-        definitions: &Definitions,
-        deadline: Instant,
+        request: &mut R,
+        context: &RequestContext<'_>,
+        permit: &ConnectionPermit,
     ) -> Result<R::Output, StoreError> {
+        let deadline = context.deadline;
         let queued = permit.requested_at;
-        let prepared = prepare(request, definitions, deadline).await?;
+        prepare(request, deadline).await?;
         // If queueing and encoding have used over half of the time, report a timeout as an overload of the
         // gateway, not as a slow statement or an unavailable database.
         let was_mostly_queued = queued.elapsed() > (deadline - queued) / 2;
-        match self
-            .attempt_with_permit(permit, request, definitions, prepared, deadline)
-            .await
-        {
+        match self.attempt(request, context, permit).await {
             Err(StoreError::TimedOut | StoreError::Database(DatabaseError::Unavailable(_)))
                 if was_mostly_queued && Instant::now() >= deadline =>
             {
@@ -234,14 +144,13 @@ impl Runner {
 
     /// Runs a request once. If its session turns out to be dead or read-only, or to have an outdated plan, a
     /// second one is tried.
-    async fn attempt_with_permit<'a, R: Request>(
+    async fn attempt<R: Request>(
         &self,
-        permit: ConnectionPermit,
-        request: &'a R,
-        definitions: &'a Definitions,
-        mut prepared: Prepared<'a>,
-        deadline: Instant,
+        request: &mut R,
+        context: &RequestContext<'_>,
+        permit: &ConnectionPermit,
     ) -> Result<R::Output, StoreError> {
+        let deadline = context.deadline;
         let mut replaced = None;
         loop {
             let session = async {
@@ -255,13 +164,11 @@ impl Runner {
                 }
             };
             let mut session = timeout_at(deadline, session).await.map_err(|_| no_answer())??;
-            if let Some(settings) = definitions.time_settings() {
+            if let Some(settings) = context.time_settings {
                 session.use_time_settings(settings);
             }
-            session.start_request(request.caller(definitions));
-            let result = self
-                .supervise(request, &mut session, definitions, prepared, deadline)
-                .await;
+            session.start_request(context.caller.clone());
+            let result = self.supervise(request, &mut session, deadline).await;
             let result = match result {
                 // Report the transaction timeout whatever the error is. The timeout may have interrupted a
                 // follow-up query that was looking for the cause of another error.
@@ -271,7 +178,7 @@ impl Runner {
                 Some(result) if !session.may_be_running() => result,
                 unconfirmed => {
                     return Err(Box::pin(self.terminate_session(
-                        request,
+                        &*request,
                         session,
                         unconfirmed.and_then(Result::err),
                         deadline,
@@ -281,11 +188,11 @@ impl Runner {
             };
             let has_outdated_plan = session.take_outdated_plan();
             if replaced == Some(SessionFault::OutdatedPlan) {
-                permit.record_plan_retry(&request.served(), &session, has_outdated_plan);
+                permit.record_plan_retry(&context.names, &session, has_outdated_plan);
             }
             let fault = if session.was_stale() {
                 Some(SessionFault::Stale)
-            } else if has_outdated_plan && permit.may_retry_outdated_plan(&request.served()) {
+            } else if has_outdated_plan && permit.may_retry_outdated_plan(&context.names) {
                 Some(SessionFault::OutdatedPlan)
             } else {
                 None
@@ -296,7 +203,7 @@ impl Runner {
                 // Closing alone would release the transaction's locks too late for the retry.
                 session.roll_back().await;
                 drop(session);
-                prepared = prepare(request, definitions, deadline).await?;
+                prepare(request, deadline).await?;
                 continue;
             }
             // Do not reuse the session after the deadline: a cancel request may be in flight, and would hit
@@ -313,10 +220,8 @@ impl Runner {
     /// has not answered.
     async fn supervise<R: Request>(
         &self,
-        request: &R,
+        request: &mut R,
         session: &mut RequestSession,
-        definitions: &Definitions,
-        prepared: Prepared<'_>,
         deadline: Instant,
     ) -> Option<Result<R::Output, StoreError>> {
         let marker = session.marker();
@@ -328,7 +233,7 @@ impl Runner {
         };
         let result = tokio::select! {
             biased;
-            result = request.attempt(session, definitions, prepared) => result,
+            result = request.attempt(session) => result,
             () = watch => return None,
         };
         Some(result.map_err(|error| match error.cause() {
@@ -374,15 +279,13 @@ impl Runner {
     }
 }
 
-async fn prepare<'a>(
-    request: &'a impl Request,
-    definitions: &'a Definitions,
-    deadline: Instant,
-) -> Result<Prepared<'a>, DatabaseError> {
-    let prepared = timeout_at(deadline, request.prepare(definitions)).await;
-    prepared.map_err(|_| DatabaseError::Overloaded)
+async fn prepare(request: &mut impl Request, deadline: Instant) -> Result<(), DatabaseError> {
+    timeout_at(deadline, request.prepare())
+        .await
+        .map_err(|_| DatabaseError::Overloaded)
 }
 
-fn no_answer() -> DatabaseError {
+/// Returns the error for a server that has not responded before the deadline.
+pub(crate) fn no_answer() -> DatabaseError {
     DatabaseError::Unavailable(NO_ANSWER.into())
 }

@@ -1,14 +1,10 @@
-//! The part of a pool that transactions and rows may use. The rest stays free for reads and batched
-//! writes of records, and for leases.
+//! The sessions of transactions and rows, which may use only a part of the pool. The rest stays
+//! free for reads and batched writes of records, and for leases.
 //!
 //! Most of these connections are *common*: first come, first served. A few are *reserved*, and one fence or
 //! one table can use only some of those. So the slow triggers or locks of one caller cannot stall the others.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres::PoolShares};
 use parking_lot::Mutex;
@@ -18,8 +14,9 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{outdated_plans::OutdatedPlans, request_session::RequestSession};
-use crate::model::Served;
+use super::{
+    keyed_semaphore::KeyedSemaphore, outdated_plans::OutdatedPlans, request_session::RequestSession,
+};
 
 /// The maximum number of requests that wait for a connection. Further requests are rejected.
 const MAX_QUEUED_REQUESTS: usize = 1024;
@@ -31,7 +28,7 @@ const RESERVED_FOR_TABLE: usize = 2;
 /// How long a session may stay idle while the pool is starved.
 const MAX_IDLE_IF_STARVED: Duration = Duration::from_secs(1);
 
-pub(super) struct SessionPool {
+pub(crate) struct SessionPool {
     pool: PrimaryPool,
     queue: Semaphore,
     common: Arc<Semaphore>,
@@ -39,7 +36,7 @@ pub(super) struct SessionPool {
     fences: KeyedSemaphore,
     tables: KeyedSemaphore,
     /// The idle sessions of earlier requests. A permit opens a session only in place of one of them, or if
-    /// there is none, so they count towards the share.
+    /// there is none, so they count towards the limit.
     idle: Arc<Mutex<Vec<RequestSession>>>,
     /// Locked before `idle`.
     outdated_plans: Mutex<OutdatedPlans>,
@@ -50,9 +47,9 @@ pub(super) struct SessionPool {
 pub(crate) struct ConnectionPermit {
     /// When the request began to wait for it.
     pub(super) requested_at: Instant,
-    share: Arc<SessionPool>,
+    sessions: Arc<SessionPool>,
     _connection: OwnedSemaphorePermit,
-    _reservation: Option<[OwnedSemaphorePermit; 2]>,
+    reservation: Option<[OwnedSemaphorePermit; 2]>,
 }
 
 impl SessionPool {
@@ -77,12 +74,12 @@ impl SessionPool {
     ///
     /// # Errors
     /// Returns [`DatabaseError::Overloaded`] if the queue is full.
-    pub(super) fn admit(&self) -> Result<SemaphorePermit<'_>, DatabaseError> {
+    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, DatabaseError> {
         self.queue.try_acquire().map_err(|_| DatabaseError::Overloaded)
     }
 
     /// Closes the sessions that were opened before this time: idle ones now, and others after their request.
-    pub(super) fn retire_sessions_before(&self, time: Instant) {
+    pub(crate) fn retire_sessions_before(&self, time: Instant) {
         let mut plans = self.outdated_plans.lock();
         plans.retire_before(time);
         self.idle
@@ -90,7 +87,7 @@ impl SessionPool {
             .retain(|idle| !plans.is_retired(idle.opened_at()));
     }
 
-    pub(super) fn has_free_connection(&self) -> bool {
+    pub(crate) fn has_free_connection(&self) -> bool {
         self.common.available_permits() > 0
     }
 
@@ -108,17 +105,22 @@ impl SessionPool {
         };
         ConnectionPermit {
             requested_at,
-            share: self.clone(),
+            sessions: self.clone(),
             _connection: connection.expect("the semaphores are never closed"),
-            _reservation: reservation,
+            reservation,
         }
     }
 }
 
 impl ConnectionPermit {
+    /// Returns whether the connection is reserved for the request's own fence.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.reservation.is_some()
+    }
+
     /// Returns the idle session of an earlier request if it is still alive, and otherwise one from the pool.
     pub(super) async fn session(&self) -> Result<RequestSession, DatabaseError> {
-        let idle = self.share.idle.lock().pop();
+        let idle = self.sessions.idle.lock().pop();
         if let Some(session) = idle
             && let Some(session) = session.if_alive().await
         {
@@ -129,34 +131,29 @@ impl ConnectionPermit {
 
     /// Takes a session out of the pool for good, in place of one that the caller has dropped.
     pub(super) async fn new_session(&self) -> Result<RequestSession, DatabaseError> {
-        Box::pin(RequestSession::open(&self.share.pool)).await
+        Box::pin(RequestSession::open(&self.sessions.pool)).await
     }
 
     /// Keeps a session for the next request, however many are idle. A new one would cost as much as hundreds
     /// of writes, because it has to compile functions and to plan statements.
-    pub(super) fn keep(self, mut session: RequestSession) {
+    pub(super) fn keep(&self, mut session: RequestSession) {
         session.shrink_buffers();
-        let plans = self.share.outdated_plans.lock();
+        let plans = self.sessions.outdated_plans.lock();
         if !plans.is_retired(session.opened_at()) {
-            self.share.idle.lock().push(session);
+            self.sessions.idle.lock().push(session);
         }
     }
 
     /// See [`OutdatedPlans::allows_retry`].
-    pub(super) fn may_retry_outdated_plan(&self, served: &[Served<'_>]) -> bool {
-        self.share.outdated_plans.lock().allows_retry(served)
+    pub(super) fn may_retry_outdated_plan(&self, names: &[&str]) -> bool {
+        self.sessions.outdated_plans.lock().allows_retry(names)
     }
 
     /// See [`OutdatedPlans::record_retry`]. Closes the idle sessions that are retired now.
-    pub(super) fn record_plan_retry(
-        &self,
-        served: &[Served<'_>],
-        session: &RequestSession,
-        has_failed_again: bool,
-    ) {
-        let mut plans = self.share.outdated_plans.lock();
-        plans.record_retry(served, session.opened_at(), has_failed_again);
-        let mut idle = self.share.idle.lock();
+    pub(super) fn record_plan_retry(&self, names: &[&str], session: &RequestSession, has_failed_again: bool) {
+        let mut plans = self.sessions.outdated_plans.lock();
+        plans.record_retry(names, session.opened_at(), has_failed_again);
+        let mut idle = self.sessions.idle.lock();
         idle.retain(|idle| !plans.is_retired(idle.opened_at()));
     }
 }
@@ -171,35 +168,5 @@ async fn close_idle_sessions(pool: PrimaryPool, idle: Arc<Mutex<Vec<RequestSessi
         pool.until_starved().await;
         idle.lock()
             .retain(|session| session.idle_time() < MAX_IDLE_IF_STARVED);
-    }
-}
-
-/// A semaphore for each name that is in use.
-struct KeyedSemaphore {
-    permits: usize,
-    semaphores: Mutex<HashMap<String, Weak<Semaphore>>>,
-}
-
-impl KeyedSemaphore {
-    fn new(permits: usize) -> Self {
-        Self {
-            permits,
-            semaphores: Mutex::default(),
-        }
-    }
-
-    async fn acquire(&self, name: &str) -> OwnedSemaphorePermit {
-        let permit = self.semaphore(name).acquire_owned().await;
-        permit.expect("the semaphores are never closed")
-    }
-
-    fn semaphore(&self, name: &str) -> Arc<Semaphore> {
-        let mut semaphores = self.semaphores.lock();
-        semaphores.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let semaphore = Arc::new(Semaphore::new(self.permits));
-            semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
-            semaphores.insert(name.to_owned(), Arc::downgrade(&semaphore));
-            semaphore
-        })
     }
 }

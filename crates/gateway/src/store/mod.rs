@@ -2,6 +2,7 @@
 //!
 //! Each write checks the current token in its own transaction.
 
+mod attempts;
 pub(crate) mod connect;
 mod pending_transaction;
 pub mod postgres;

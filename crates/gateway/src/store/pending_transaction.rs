@@ -5,7 +5,7 @@
 
 use async_trait::async_trait;
 use fencegate::{
-    DatabaseError, Error, FenceName, PrimaryPool, RefusalReason,
+    DatabaseError, Error, PrimaryPool, RefusalReason,
     internal::{
         database::postgres as database,
         fence::postgres::{refusal, refusal_query},
@@ -13,23 +13,25 @@ use fencegate::{
 };
 
 use crate::{
-    model::{
-        IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome, WriteResult,
-    },
+    model::{Operation, RowError, StoreError, Transaction, TransactionOutcome, WriteResult},
     records::postgres as records,
     rows::{self, Definitions, PreparedBulk, RowWriter},
     session::{
         caller::Caller,
         idempotency::RequestKey,
         request_session::RequestSession,
-        runner::{Prepared, Request},
+        runner::Request,
         statement::{Parameters, classify_own},
     },
 };
 
-pub(crate) struct PendingTransaction<'a> {
+pub(super) struct PendingTransaction<'a> {
     transaction: &'a Transaction,
-    key: Option<RequestKey<'a>>,
+    key: Option<&'a RequestKey<'a>>,
+    definitions: &'a Definitions,
+    /// The encoded rows of a bulk write. An encoding error is reported only after the idempotency key and the
+    /// token are checked, because a replayed response or a refusal takes precedence.
+    bulk: Option<Result<PreparedBulk<'a>, StoreError>>,
 }
 
 #[async_trait]
@@ -38,38 +40,16 @@ impl Request for PendingTransaction<'_> {
 
     const WRITES: bool = true;
 
-    fn fence(&self) -> Option<&FenceName> {
-        self.transaction.operations.first().map(Operation::fence)
+    async fn prepare(&mut self) {
+        if let [Operation::Bulk(operation)] = &self.transaction.operations[..] {
+            self.bulk =
+                Some(PreparedBulk::new(self.definitions, operation, self.transaction.returns_rows).await);
+        }
     }
 
-    fn served(&self) -> Vec<Served<'_>> {
-        self.transaction
-            .operations
-            .iter()
-            .filter_map(Operation::served)
-            .collect()
-    }
-
-    fn caller(&self, definitions: &Definitions) -> Option<Caller> {
-        let mut operations = self.transaction.operations.iter();
-        operations.find_map(|operation| self.caller_of(definitions, operation))
-    }
-
-    async fn prepare<'a>(&'a self, definitions: &'a Definitions) -> Prepared<'a> {
-        let [Operation::Bulk(operation)] = &self.transaction.operations[..] else {
-            return None;
-        };
-        Some(PreparedBulk::new(definitions, operation, self.transaction.returns_rows).await)
-    }
-
-    async fn attempt(
-        &self,
-        session: &mut RequestSession,
-        definitions: &Definitions,
-        bulk: Prepared<'_>,
-    ) -> Result<TransactionOutcome, StoreError> {
+    async fn attempt(&mut self, session: &mut RequestSession) -> Result<TransactionOutcome, StoreError> {
         self.transaction.require_result_memory()?;
-        let error = match self.execute(session, definitions, bulk).await {
+        let error = match self.execute(session).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) if error.is_outcome_unknown() => return Err(error),
             Err(error) => error,
@@ -132,26 +112,30 @@ impl Request for PendingTransaction<'_> {
 }
 
 impl<'a> PendingTransaction<'a> {
-    pub(crate) fn new(transaction: &'a Transaction, key: Option<&'a IdempotencyKey>) -> Self {
+    pub(super) fn new(
+        transaction: &'a Transaction,
+        key: Option<&'a RequestKey<'a>>,
+        definitions: &'a Definitions,
+    ) -> Self {
         Self {
             transaction,
-            key: key.map(|key| RequestKey::new(key, transaction)),
+            key,
+            definitions,
+            bulk: None,
         }
     }
 
-    pub(crate) fn key(&self) -> Option<&RequestKey<'a>> {
-        self.key.as_ref()
+    /// Returns for whom the transaction runs at first, unless it is plain.
+    pub(super) fn caller(&self) -> Option<Caller> {
+        let mut operations = self.transaction.operations.iter();
+        operations.find_map(|operation| self.caller_of(operation))
     }
 
-    async fn execute(
-        &self,
-        session: &mut RequestSession,
-        definitions: &Definitions,
-        mut bulk: Prepared<'_>,
-    ) -> Result<TransactionOutcome, StoreError> {
+    async fn execute(&mut self, session: &mut RequestSession) -> Result<TransactionOutcome, StoreError> {
         let transaction = self.transaction;
+        let mut bulk = self.bulk.take();
         let has_records = transaction.record_operations().next().is_some();
-        let is_single_statement = self.is_single_statement(definitions);
+        let is_single_statement = self.is_single_statement();
         if is_single_statement {
             session.begin_if_needed().await?;
         } else {
@@ -164,13 +148,13 @@ impl<'a> PendingTransaction<'a> {
                 session.control(records::RESET_SETTINGS).await?;
             }
         }
-        let mut rows = RowWriter::new(session, definitions, transaction, has_records);
-        let mut key = self.key.as_ref();
+        let mut rows = RowWriter::new(session, self.definitions, transaction, has_records);
+        let mut key = self.key;
         if is_single_statement {
             rows.store_key_in_statement(key.take());
         }
         for (index, operation) in transaction.operations.iter().enumerate() {
-            if let Some(caller) = self.caller_of(definitions, operation) {
+            if let Some(caller) = self.caller_of(operation) {
                 rows.switch_caller(&caller).await?;
             }
             let result = match operation {
@@ -197,9 +181,14 @@ impl<'a> PendingTransaction<'a> {
     }
 
     /// Returns for whom an operation runs, if it uses a table or a function, and the request is not plain.
-    fn caller_of(&self, definitions: &Definitions, operation: &Operation) -> Option<Caller> {
-        let served = operation.served().filter(|_| !definitions.has_plain_writes())?;
-        Some(definitions.caller(&self.transaction.client, operation.fence(), served))
+    fn caller_of(&self, operation: &Operation) -> Option<Caller> {
+        let served = operation
+            .served()
+            .filter(|_| !self.definitions.has_plain_writes())?;
+        Some(
+            self.definitions
+                .caller(&self.transaction.client, operation.fence(), served),
+        )
     }
 
     /// The results of all calls share the limit of one response.
@@ -214,9 +203,9 @@ impl<'a> PendingTransaction<'a> {
 
     /// Returns whether the request can run in autocommit. That requires a single statement that does all its
     /// own checks, and raises an error if one fails.
-    fn is_single_statement(&self, definitions: &Definitions) -> bool {
+    fn is_single_statement(&self) -> bool {
         let operations = &self.transaction.operations[..];
-        matches!(operations, [Operation::Row(row)] if definitions.is_self_contained(&row.table))
+        matches!(operations, [Operation::Row(row)] if self.definitions.is_self_contained(&row.table))
     }
 
     /// Begins a transaction, and claims the key in the same round trip.
@@ -228,8 +217,9 @@ impl<'a> PendingTransaction<'a> {
         } else {
             "begin isolation level read committed"
         };
-        let key = self.key.as_ref();
-        let claim = key.map(|key| format!("select {}", key.claim(&mut Parameters::literals())));
+        let claim = self
+            .key
+            .map(|key| format!("select {}", key.claim(&mut Parameters::literals())));
         let mut statements = Vec::from_iter(claim.as_deref());
         if self.transaction.record_operations().next().is_some() {
             statements.push(records::SETTINGS);
@@ -240,7 +230,7 @@ impl<'a> PendingTransaction<'a> {
         let begun = session.begin(begin, &statements).await;
         begun.map_err(|error| match classify_own(error) {
             // The claim has a short lock timeout, which a schema upgrade can exceed. Report a conflict, so
-            // that the runner retries. Before that retry, the lookup of a stored response waits until the
+            // that the store retries. Before that retry, the lookup of a stored response waits until the
             // table is unlocked.
             StoreError::Locked => DatabaseError::Conflict("the idempotency key was locked".into()).into(),
             error => error,

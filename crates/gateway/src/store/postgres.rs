@@ -18,18 +18,23 @@ use fencegate::{
     },
 };
 use sqlx::{Row, postgres::PgRow};
+use tokio::time::Instant;
 
-use super::{RowStore, Store, pending_transaction::PendingTransaction};
+use super::{RowStore, Store, attempts::Attempts, pending_transaction::PendingTransaction};
 pub use crate::rows::citus;
 use crate::{
     model::{
-        BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Reader, Record, RecordInfo, RowKey,
-        RowPage, RowQuery, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, StoreLoad,
-        Table, Transaction, TransactionOutcome, Value, Version,
+        BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Operation, Reader, Record, RecordInfo,
+        RowKey, RowPage, RowQuery, Served, ServedFinding, ServedOutline, SessionSettings, StoreError,
+        StoreLoad, Table, Transaction, TransactionOutcome, Value, Version,
     },
-    records::postgres::group_commit::GroupCommit,
-    rows::{ListRequest, ReadRequest, RowBatches, exhaustion_warning::ExhaustionWarning},
-    session::{idempotency, runner::Runner},
+    records::postgres::RecordBatches,
+    rows::{Catalog, ReadRequest, RowBatches, Selection, exhaustion_warning::ExhaustionWarning},
+    session::{
+        batcher::Batched,
+        idempotency::{self, RequestKey},
+        runner::Runner,
+    },
 };
 
 /// How long a health check waits for the pool before it looks for the cause. sqlx would report only a
@@ -38,7 +43,8 @@ const DIAGNOSIS_DELAY: Duration = Duration::from_secs(1);
 
 /// The records and the served tables in a Postgres database.
 pub struct PostgresStore {
-    group_commit: GroupCommit,
+    catalog: Catalog,
+    record_batches: RecordBatches,
     row_batches: RowBatches,
     runner: Runner,
     pool: database::PrimaryPool,
@@ -56,7 +62,8 @@ impl PostgresStore {
     pub fn new(pool: impl Into<database::PrimaryPool>) -> Self {
         let pool = pool.into().for_current_schema();
         Self {
-            group_commit: GroupCommit::new(pool.clone()),
+            catalog: Catalog::new(pool.clone()),
+            record_batches: RecordBatches::new(pool.clone()),
             row_batches: RowBatches::default(),
             runner: Runner::new(pool.clone()),
             pool,
@@ -73,28 +80,88 @@ impl PostgresStore {
         if let Some(fence) = transaction.fences_without_token().first() {
             return Err(StoreError::TokenMissing((*fence).clone()));
         }
-        let timeout = transaction.limits.timeout;
-        // Puts and deletes of one record are committed in batches, which is faster than a transaction each.
-        let write = match key {
-            None => transaction.single_write(),
-            Some(_) => None,
+        let deadline = Instant::now() + transaction.limits.timeout;
+        let mut _turn = None;
+        if key.is_none()
+            && let Some(write) = transaction.single_write()
+        {
+            match self.record_batches.write(write, deadline).await {
+                Ok(Batched::Written(written)) => return Ok(written.into()),
+                Ok(Batched::Alone(turn)) => _turn = Some(turn),
+                Err(error @ StoreError::Condition { .. }) => return Err(transaction.failed(0, error)),
+                Err(error) => return Err(error),
+            }
+        }
+        // Boxed, because otherwise every write of a record would allocate memory for it.
+        Box::pin(self.execute_on_session(transaction, key, deadline)).await
+    }
+
+    /// Executes a transaction on a session of the runner. The write of one row may join a batch there.
+    async fn execute_on_session(
+        &self,
+        transaction: &Transaction,
+        key: Option<&IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<TransactionOutcome, StoreError> {
+        let served = transaction.operations.iter().filter_map(Operation::served);
+        let mut attempts =
+            Attempts::admit(&self.catalog, self.runner.sessions(), served.collect(), deadline)?;
+        let key = key.map(|key| RequestKey::new(key, transaction));
+        let mut definitions = attempts.definitions().await?;
+        let batched = self
+            .row_batches
+            .write(&self.runner, &definitions, transaction, key.as_ref(), deadline);
+        let mut lent = match batched.await? {
+            Batched::Written(written) => return Ok(written.into()),
+            Batched::Alone(lent) => lent,
         };
-        let Some(write) = write else {
-            let alone = PendingTransaction::new(transaction, key);
-            // Boxed, because otherwise every write would allocate memory for it.
-            return Box::pin(
-                self.row_batches
-                    .execute(&self.runner, transaction, alone.key(), &alone),
-            )
-            .await;
-        };
-        match self.group_commit.write(write, timeout).await {
-            Ok(written) => Ok(TransactionOutcome {
-                written: vec![written],
-                is_replayed: false,
-            }),
-            Err(error @ StoreError::Condition { .. }) => Err(transaction.failed(0, error)),
-            Err(error) => Err(error),
+        let fence = transaction
+            .operations
+            .first()
+            .map_or("", |first| first.fence().as_str());
+        loop {
+            let mut request = PendingTransaction::new(transaction, key.as_ref(), &definitions);
+            let context = definitions.context(fence, request.caller(), deadline);
+            let was_batched = lent.is_some();
+            let error = match Box::pin(self.runner.run(&mut request, &context, lent.take())).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            if was_batched {
+                self.row_batches.note_failure(fence, &error);
+            }
+            Box::pin(attempts.pause_after(error, &definitions, context.caller.is_none())).await?;
+            drop((request, context));
+            definitions = attempts.definitions().await?;
+        }
+    }
+
+    async fn select<S: Selection>(
+        &self,
+        table: &Table,
+        reader: Reader<'_>,
+        selection: &S,
+        limits: Limits,
+    ) -> Result<S::Rows, StoreError> {
+        let deadline = Instant::now() + limits.timeout;
+        let served = vec![Served::Table(table)];
+        let mut attempts = Attempts::admit(&self.catalog, self.runner.sessions(), served, deadline)?;
+        loop {
+            let definitions = attempts.definitions().await?;
+            let mut request = ReadRequest {
+                definitions: &definitions,
+                table,
+                reader,
+                selection,
+                max_length: limits.max_length,
+            };
+            let context = definitions.context(reader.fence.as_str(), request.caller(), deadline);
+            match self.runner.run(&mut request, &context, None).await {
+                Ok(rows) => return Ok(rows),
+                Err(error) => {
+                    Box::pin(attempts.pause_after(error, &definitions, context.caller.is_none())).await?
+                }
+            }
         }
     }
 }
@@ -215,22 +282,23 @@ impl Store for PostgresStore {
     fn load(&self) -> StoreLoad {
         let (open, idle) = (self.pool.size() as usize, self.pool.num_idle());
         StoreLoad {
-            queued_writes: self.group_commit.queued_writes() + self.row_batches.queued_writes(),
+            queued_writes: self.record_batches.batcher.queued_writes()
+                + self.row_batches.batcher.queued_writes(),
             busy_connections: open.saturating_sub(idle),
             idle_connections: idle,
         }
     }
 
     fn observe_batches(&self, observer: BatchObserver) {
-        self.row_batches.observe(observer.clone());
-        self.group_commit.observe(observer);
+        self.row_batches.batcher.observe(observer.clone());
+        self.record_batches.batcher.observe(observer);
     }
 }
 
 #[async_trait]
 impl RowStore for PostgresStore {
     fn set_session_settings(&self, settings: SessionSettings) {
-        self.runner.catalog().set_session_settings(settings);
+        self.catalog.set_session_settings(settings);
     }
 
     async fn check_served(
@@ -238,11 +306,11 @@ impl RowStore for PostgresStore {
         tables: &[Arc<Table>],
         functions: &[Arc<Function>],
     ) -> Result<Vec<ServedFinding>, StoreError> {
-        self.runner.catalog().check(tables, functions).await
+        self.catalog.check(tables, functions).await
     }
 
     async fn outline(&self, served: Served<'_>) -> Result<ServedOutline, StoreError> {
-        self.runner.catalog().outline(served).await
+        self.catalog.outline(served).await
     }
 
     async fn read_row(
@@ -252,13 +320,7 @@ impl RowStore for PostgresStore {
         key: &RowKey,
         limits: Limits,
     ) -> Result<Option<JsonRow>, StoreError> {
-        let request = ReadRequest {
-            table,
-            reader,
-            key,
-            max_length: limits.max_length,
-        };
-        let result = self.runner.run(&request, limits.timeout).await;
+        let result = self.select(table, reader, key, limits).await;
         citus::explain(&self.pool, result).await
     }
 
@@ -269,13 +331,7 @@ impl RowStore for PostgresStore {
         query: &RowQuery,
         limits: Limits,
     ) -> Result<RowPage, StoreError> {
-        let request = ListRequest {
-            table,
-            reader,
-            query,
-            max_length: limits.max_length,
-        };
-        let result = self.runner.run(&request, limits.timeout).await;
+        let result = self.select(table, reader, query, limits).await;
         citus::explain(&self.pool, result).await
     }
 }

@@ -1,20 +1,20 @@
-//! Writes of records inside a transaction. Single puts and deletes without an idempotency key use
-//! `group_commit` instead.
+//! Writes of records inside a transaction. Single puts and deletes without an idempotency key try
+//! a batch first.
 //!
-//! To avoid deadlocks, a transaction takes its locks in the same order as a batch of group commit: first the
+//! To avoid deadlocks, a transaction takes its locks in the same order as a batch: first the
 //! tokens by fence, then the records by fence and key. A batch with conditions can deviate from that order if
 //! another writer has just inserted a record. Even then the batch is never the victim of a deadlock, because
 //! its lock timeout is shorter than Postgres' default `deadlock_timeout`.
 
-mod batch;
-pub(crate) mod group_commit;
-mod queued_write;
+mod batch_statement;
+mod batches;
 
 use std::collections::BTreeMap;
 
 use fencegate::{DatabaseError, internal::database::postgres::column};
 use sqlx::Row;
 
+pub(crate) use self::batches::RecordBatches;
 use crate::{
     model::{RecordId, RecordState, StoreError, Transaction, Value, Version, WriteResult},
     session::{

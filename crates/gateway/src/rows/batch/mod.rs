@@ -1,230 +1,278 @@
-//! Writes of single rows that wait for a connection share one statement and one commit, if they differ only
-//! in their values. Postgres spends most of a write's time once for each statement and transaction.
+//! [Batches](crate::session::batcher) of writes of single rows that differ only in their values.
 //!
-//! There is no worker: the write that gets the next connection takes the others along. Only while a large
-//! batch runs do writes wait although a connection is free. A batch reports only successes. Its other writes
-//! then run alone, so each error has one source.
-//!
-//! A batch has the tokens of several tenants. So only a plain table has batches, and the statement fails if
-//! the table has changed since its definition was read.
+//! A batch has the tokens of several tenants. So only plain writes join one, and the statement fails if the
+//! table has changed since its definition was read. A batch reports only successes.
 
-mod queue;
+mod pacing;
 mod statement;
 
-use std::sync::OnceLock;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use fencegate::{DatabaseError, FenceName, SPAN_TARGET, internal::database::postgres::column};
+use fencegate::{DatabaseError, FenceName, internal::database::postgres::column};
 use parking_lot::Mutex;
-use sqlx::{AssertSqlSafe, Row};
+use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 use tokio::time::Instant;
-use tracing::Instrument;
 
-use self::{
-    queue::{BatchOutcome, MAX_BATCH_BYTES, QueuedRow, RowQueue},
-    statement::BatchedWrite,
-};
+use self::{pacing::Pacing, statement::BatchedWrite};
 use super::{Definitions, classify, failure::malformed_result, returned_row::ReturnedRow};
 use crate::{
-    model::{
-        BatchObserver, BatchStats, Operation, Served, StoreError, Table, Transaction, TransactionOutcome,
-    },
+    model::{Operation, StoreError, Transaction},
     session::{
-        caller::Caller,
+        batcher::{BatchStatement, Batched, Batcher, QueuedWrite},
         idempotency::RequestKey,
         request_session::RequestSession,
-        runner::{Prepared, Request, Runner},
+        runner::{LentPermit, Request, RequestContext, Runner},
         session_pool::ConnectionPermit,
     },
 };
 
+/// Large values would delay the small writes of other tenants.
+const MAX_BATCH_BYTES: usize = 256 * 1024;
+
+/// For how long a fence joins no batch after it has failed. A failed batch is wasted work, so one tenant's
+/// stream of conflicts would otherwise cost all others their batches.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+
 #[derive(Default)]
 pub(crate) struct RowBatches {
-    queue: Mutex<RowQueue>,
-    observer: OnceLock<BatchObserver>,
+    pub(crate) batcher: Batcher<RowValues, RowOutcome>,
+    pacing: Mutex<Pacing>,
+}
+
+/// One write's elements of the statement's arrays.
+pub(crate) struct RowValues {
+    fence: FenceName,
+    values: Vec<Option<String>>,
+}
+
+impl RowValues {
+    fn bytes(&self) -> usize {
+        self.values.iter().flatten().map(String::len).sum()
+    }
+}
+
+/// What a batch has done with one write.
+pub(crate) enum RowOutcome {
+    Written(WrittenRow),
+    /// The write gets the batch's connection before any other request does, so it keeps its position.
+    NotWritten(LentPermit),
+    /// The commit may have happened.
+    Unknown(StoreError),
+}
+
+pub(crate) struct WrittenRow {
+    row: ReturnedRow,
+    existed: bool,
 }
 
 impl RowBatches {
-    /// Sets the observer of batches, unless there is one.
-    pub(crate) fn observe(&self, observer: BatchObserver) {
-        let _ = self.observer.set(observer);
-    }
-
-    pub(crate) fn queued_writes(&self) -> usize {
-        self.queue.lock().len()
-    }
-
-    /// Executes a transaction in a batch if it can, and otherwise as the request `alone`.
-    pub(crate) async fn execute(
+    /// Executes a transaction in a batch, if it is a suitable write of one row, and would have to wait anyway.
+    pub(crate) async fn write(
         &self,
         runner: &Runner,
+        definitions: &Definitions,
         transaction: &Transaction,
         key: Option<&RequestKey<'_>>,
-        alone: &impl Request<Output = TransactionOutcome>,
-    ) -> Result<TransactionOutcome, StoreError> {
-        let _admitted = runner.admit()?;
-        let deadline = Instant::now() + transaction.limits.timeout;
-        let mut permit = None;
-        if let [Operation::Row(operation)] = &transaction.operations[..]
-            && (!runner.has_free_connection()
-                || self.queue.lock().large_batch(&operation.table.name).is_some())
-            && transaction.tokens.len() == 1
-            && !transaction.returns_rows
-            && !self.queue.lock().is_paused(&operation.table.name)
-            && let definitions = runner
-                .definitions(&[Served::Table(&operation.table)], deadline)
-                .await?
-            && let Some(write) = BatchedWrite::new(&definitions, transaction, operation, key)
-            && queue::bytes(&write.values) <= MAX_BATCH_BYTES
-        {
-            let (table, sql) = (&*operation.table, &*write.sql);
-            let (id, mut receiver) = self.queue.lock().push(sql, write.values, deadline);
-            let batch_ahead = self.queue.lock().batch_ahead(&table.name, sql);
-            let connection = async {
-                if let Some(batch) = batch_ahead {
-                    batch.wait().await;
-                }
-                runner.wait_for_connection(alone, deadline).await
-            };
-            let outcome = tokio::select! {
-                biased;
-                outcome = &mut receiver => outcome,
-                connection = connection => {
-                    match connection {
-                        Ok(connection) => {
-                            let rows = self.queue.lock().take_batch(&table.name, sql, id);
-                            permit = self.lead(runner, connection, &definitions, Batch { table, sql, rows }).await;
-                        }
-                        Err(error) if self.queue.lock().remove(sql, id).is_some() => return Err(error.into()),
-                        // A batch has taken the write, and stops at this deadline, too.
-                        Err(_) => {}
-                    }
-                    receiver.await
-                }
-            };
-            match outcome.map_err(|_| DatabaseError::OutcomeUnknown("the gateway is stopping".into()))? {
-                BatchOutcome::Written { row, existed } => {
-                    return Ok(TransactionOutcome {
-                        written: vec![row.into_result(&operation.change, write.result_key, existed)],
-                        is_replayed: false,
-                    });
-                }
-                BatchOutcome::Unknown(error) => return Err(error),
-                BatchOutcome::NotWritten if Instant::now() >= deadline => {
-                    return Err(DatabaseError::Overloaded.into());
-                }
-                BatchOutcome::NotWritten => {}
-            }
+        deadline: Instant,
+    ) -> Result<Batched<Option<LentPermit>>, StoreError> {
+        let [Operation::Row(operation)] = &transaction.operations[..] else {
+            return Ok(Batched::Alone(None));
+        };
+        let table = &operation.table.name;
+        if runner.sessions().has_free_connection() && self.pacing.lock().large_batch(table).is_none() {
+            return Ok(Batched::Alone(None));
         }
-        Box::pin(runner.run_admitted(alone, deadline, permit)).await
+        let Some(BatchedWrite {
+            sql,
+            values,
+            result_key,
+        }) = BatchedWrite::new(definitions, transaction, operation, key)
+        else {
+            return Ok(Batched::Alone(None));
+        };
+        let statement = RowStatement {
+            batches: self,
+            runner,
+            context: definitions.context(operation.fence.as_str(), None, deadline),
+            table,
+            sql: &sql,
+        };
+        let fence = operation.fence.clone();
+        match self
+            .batcher
+            .write(&statement, RowValues { fence, values }, deadline)
+            .await?
+        {
+            RowOutcome::Written(WrittenRow { row, existed }) => Ok(Batched::Written(row.into_result(
+                &operation.change,
+                result_key,
+                existed,
+            ))),
+            RowOutcome::NotWritten(permit) => Ok(Batched::Alone(Some(permit))),
+            RowOutcome::Unknown(error) => Err(error),
+        }
     }
 
-    /// Runs a batch, and sends each write its outcome. If the batch has only the caller's write, returns the
-    /// permit, with which that write runs alone.
-    async fn lead(
-        &self,
-        runner: &Runner,
-        permit: ConnectionPermit,
-        definitions: &Definitions,
-        mut batch: Batch<'_>,
-    ) -> Option<ConnectionPermit> {
-        if batch.rows.len() == 1 {
-            let _ = batch.rows.remove(0).outcome.send(BatchOutcome::NotWritten);
-            return Some(permit);
+    /// Notes the error of a write that has run alone. A value that Postgres rejects fails a whole batch.
+    pub(crate) fn note_failure(&self, fence: &str, error: &StoreError) {
+        if matches!(error.cause(), StoreError::Row(error) if error.violation().is_some()) {
+            self.batcher.pause(fence, PAUSE_AFTER_FAILURE);
         }
-        // After the earliest deadline, the other writes run alone, and have the rest of their own time.
-        let deadline = batch.rows.iter().map(|row| row.deadline).min()?;
-        let (writes, started) = (batch.rows.len(), Instant::now());
-        let running = self.queue.lock().begin_batch(&batch.table.name, writes);
-        let span = tracing::debug_span!(target: SPAN_TARGET, parent: None, "batch", writes);
-        let result = Box::pin(runner.attempt(&batch, permit, definitions, deadline))
-            .instrument(span)
-            .await;
-        drop(running);
-        if let Some(observer) = self.observer.get() {
-            observer.observe(&BatchStats {
-                writes,
-                duration: started.elapsed(),
-            });
-        }
-        let outcomes =
-            result.unwrap_or_else(|error| Vec::from_iter((0..writes).map(|_| after_error(&error))));
-        if !outcomes
-            .iter()
-            .any(|outcome| matches!(outcome, BatchOutcome::Written { .. }))
-        {
-            self.queue.lock().pause(&batch.table.name);
-        }
-        for (row, outcome) in batch.rows.into_iter().zip(outcomes) {
-            let _ = row.outcome.send(outcome);
-        }
-        None
     }
 }
 
-/// Returns the outcome of each write of a batch that has failed. The error itself may quote another tenant's
-/// values.
-fn after_error(error: &StoreError) -> BatchOutcome {
-    match error.cause() {
-        StoreError::Unconfirmed(cause) => BatchOutcome::Unknown(StoreError::Unconfirmed(cause.clone())),
-        StoreError::Database(error @ DatabaseError::OutcomeUnknown(_)) => {
-            BatchOutcome::Unknown(error.clone().into())
-        }
-        _ => BatchOutcome::NotWritten,
-    }
-}
-
-struct Batch<'a> {
-    table: &'a Table,
+/// The statement of a write, which also runs the batch if that write gets a connection first.
+struct RowStatement<'a> {
+    batches: &'a RowBatches,
+    runner: &'a Runner,
+    context: RequestContext<'a>,
+    table: &'a str,
     sql: &'a str,
-    rows: Vec<QueuedRow>,
 }
 
 #[async_trait]
-impl Request for Batch<'_> {
-    type Output = Vec<BatchOutcome>;
+impl BatchStatement for RowStatement<'_> {
+    type Write = RowValues;
+    type Outcome = RowOutcome;
+    type Connection = ConnectionPermit;
+
+    fn key(&self) -> &str {
+        self.sql
+    }
+
+    async fn connection(&self) -> ConnectionPermit {
+        let batch_ahead = self.batches.pacing.lock().large_batch(self.table);
+        if let Some(batch) = batch_ahead {
+            batch.wait(self.batches.batcher.queued_writes_of(self.sql)).await;
+        }
+        self.runner.connection(&self.context).await
+    }
+
+    fn filter(&self, permit: &ConnectionPermit) -> impl FnMut(&RowValues) -> bool {
+        let RowBatches { batcher, pacing } = self.batches;
+        let own_fence = self.context.fence;
+        let max_writes = if batcher.is_paused(own_fence) {
+            1
+        } else {
+            pacing.lock().max_writes(self.sql)
+        };
+        // A reserved connection is meant to get its fence past the slow writes of others.
+        let takes_others = !permit.is_reserved();
+        let (mut writes, mut bytes) = (0, 0);
+        move |write| {
+            let fence = write.fence.as_str();
+            let joins = writes == 0
+                || writes < max_writes
+                    && bytes + write.bytes() <= MAX_BATCH_BYTES
+                    && (fence == own_fence || takes_others && !batcher.is_paused(fence));
+            if joins {
+                writes += 1;
+                bytes += write.bytes();
+            }
+            joins
+        }
+    }
+
+    async fn run(&self, permit: ConnectionPermit, writes: Vec<QueuedWrite<RowValues, RowOutcome>>) {
+        // The statement of a single write is faster than a batch of one.
+        let mut result = match writes.len() {
+            1 => Ok(Vec::new()),
+            _ => Box::pin(self.execute(&permit, &writes)).await,
+        };
+        let permit = Arc::new(permit.into());
+        for (index, write) in writes.into_iter().enumerate() {
+            let outcome = match &mut result {
+                Ok(rows) => rows
+                    .get_mut(index)
+                    .and_then(Option::take)
+                    .map(RowOutcome::Written),
+                Err(error) => unknown_outcome(error).map(RowOutcome::Unknown),
+            };
+            write.respond(outcome.unwrap_or_else(|| RowOutcome::NotWritten(Arc::clone(&permit))));
+        }
+    }
+}
+
+impl RowStatement<'_> {
+    async fn execute(
+        &self,
+        permit: &ConnectionPermit,
+        writes: &[QueuedWrite<RowValues, RowOutcome>],
+    ) -> Result<Vec<Option<WrittenRow>>, StoreError> {
+        let RowBatches { batcher, pacing } = self.batches;
+        // After the earliest deadline, the other writes run alone, and have the rest of their own time.
+        let deadline = writes
+            .iter()
+            .map(|write| write.deadline)
+            .fold(self.context.deadline, Instant::min);
+        let context = RequestContext {
+            deadline,
+            ..self.context.clone()
+        };
+        let mut batch = RowBatch {
+            sql: self.sql,
+            writes: column(writes, |queued| &queued.write),
+        };
+        let started = Instant::now();
+        let _running = pacing.lock().begin_batch(self.table, writes.len());
+        let result = batcher
+            .measure(writes.len(), self.runner.run_with(&mut batch, &context, permit))
+            .await;
+        pacing.lock().record(self.sql, writes.len(), started.elapsed());
+        // Nothing shows which write has waited for the lock.
+        if matches!(result, Err(StoreError::Locked)) {
+            for write in batch.writes {
+                batcher.pause(write.fence.as_str(), PAUSE_AFTER_FAILURE);
+            }
+        }
+        result
+    }
+}
+
+/// Returns the error of each write, if its batch may have committed. Any other error of a batch may quote
+/// another tenant's values.
+fn unknown_outcome(error: &StoreError) -> Option<StoreError> {
+    match error.cause() {
+        StoreError::Unconfirmed(cause) => Some(StoreError::Unconfirmed(cause.clone())),
+        StoreError::Database(error @ DatabaseError::OutcomeUnknown(_)) => Some(error.clone().into()),
+        _ => None,
+    }
+}
+
+struct RowBatch<'a> {
+    sql: &'a str,
+    writes: Vec<&'a RowValues>,
+}
+
+#[async_trait]
+impl Request for RowBatch<'_> {
+    type Output = Vec<Option<WrittenRow>>;
 
     const WRITES: bool = true;
 
-    fn fence(&self) -> Option<&FenceName> {
-        None
-    }
-
-    fn served(&self) -> Vec<Served<'_>> {
-        vec![Served::Table(self.table)]
-    }
-
-    fn caller(&self, _: &Definitions) -> Option<Caller> {
-        None
-    }
-
-    async fn attempt(
-        &self,
-        session: &mut RequestSession,
-        _: &Definitions,
-        _: Prepared<'_>,
-    ) -> Result<Vec<BatchOutcome>, StoreError> {
+    async fn attempt(&mut self, session: &mut RequestSession) -> Result<Self::Output, StoreError> {
         let mut query = sqlx::query(AssertSqlSafe(self.sql));
-        for index in 0..self.rows[0].values.len() {
-            query = query.bind(column(&self.rows, |row| row.values[index].as_deref()));
+        for index in 0..self.writes[0].values.len() {
+            query = query.bind(column(&self.writes, |write| write.values[index].as_deref()));
         }
         session.begin_if_needed().await?;
         let returned = session.write(query).await.map_err(classify)?;
         session.commit(&[]).await.map_err(classify)?;
-        let mut outcomes = Vec::from_iter(self.rows.iter().map(|_| BatchOutcome::NotWritten));
+        let mut rows = column(&self.writes, |_| None);
         for row in &returned {
-            read_outcome(row, &mut outcomes).ok_or_else(malformed_result)?;
+            read_row(row, &mut rows).ok_or_else(malformed_result)?;
         }
-        Ok(outcomes)
+        Ok(rows)
     }
 }
 
-/// Stores the outcome that a row of the result has. Returns `None` if the row is malformed.
-fn read_outcome(returned: &sqlx::postgres::PgRow, outcomes: &mut [BatchOutcome]) -> Option<()> {
+/// Stores a row of the result under the index of its write. Returns `None` if the row is malformed.
+fn read_row(returned: &PgRow, rows: &mut [Option<WrittenRow>]) -> Option<()> {
     if let Some(row) = ReturnedRow::parse(returned)? {
         let number = usize::try_from(returned.try_get::<i32, _>("n").ok()?).ok()?;
         let existed = returned.try_get("existed").ok()?;
-        *outcomes.get_mut(number.checked_sub(1)?)? = BatchOutcome::Written { row, existed };
+        *rows.get_mut(number.checked_sub(1)?)? = Some(WrittenRow { row, existed });
     }
     Some(())
 }

@@ -3,6 +3,17 @@
 //! Its text is the same for all writes that differ only in their values. Each parameter is an array with one
 //! value for each write. In all fragments, `r.n` is the number of a write, and `t` is a row of the table.
 //!
+//! ```sql
+//! with request (n) as (select unnest(fencegate.enter_batch($1, $2, $3))),  -- fences, tokens, keys
+//!      changed as (update invoice t set paid = $4[r.n]::boolean
+//!                    from request r, lateral (select from invoice t where ... for no key update skip locked) free
+//!                   where t.tenant = $5[r.n] and t.id = $6[r.n]::int
+//!                  returning array[<the version of t>], r.n, true),
+//!      written (texts, n, existed) as (table changed),
+//!      stored as (insert into fencegate.idempotency_key ... select ... from written r)
+//! select texts, n, existed from written where <the checks>
+//! ```
+//!
 //! The triggers of a protected table accept a row of any fence whose token the batch has. So the statement
 //! itself keeps each write to the rows of its own fence.
 
@@ -10,7 +21,7 @@ use crate::{
     model::{Condition, RowChange, RowKey, RowOperation, Transaction},
     rows::{
         Definitions,
-        builder::{ROW_VERSION, Scope, StatementBuilder},
+        builder::{ColumnValue, ROW_VERSION, Scope, StatementBuilder},
         catalog::DefinitionChecks,
         returned_row,
         row_request::{RowRequest, meets_condition},
@@ -41,7 +52,8 @@ impl BatchedWrite {
         let table = definitions.table(&operation.table);
         let token = transaction.whole_tokens.get(&operation.fence)?;
         let request = RowRequest::new(Scope::writable(table, &operation.fence).ok()?, operation).ok()?;
-        if !table.allows_batches || needs_own_checks(&request) {
+        let is_simple = transaction.tokens.len() == 1 && !transaction.returns_rows;
+        if !is_simple || !table.allows_batches || needs_own_checks(&request) {
             return None;
         }
         let mut sql = StatementBuilder::with_elements(request.scope);
@@ -134,6 +146,8 @@ fn change<'a>(
     let (command, lock) = match request.change {
         _ if condition == Condition::Absent => return None,
         RowChange::Insert(_) => return None,
+        // The lock needs the privilege to update.
+        RowChange::Delete(_) if !request.scope.table.may_update => return None,
         RowChange::Delete(_) => (format!("delete from {table} t using"), "update"),
         RowChange::Put(..) | RowChange::Patch(..) => {
             let values = Vec::from_iter(&request.values);
@@ -166,7 +180,10 @@ fn insert<'a>(
     let table = request.scope.table;
     let name = &table.identifier;
     let is_put = matches!(request.change, RowChange::Put(..)) && condition.holds(None);
-    if !is_put && !matches!(request.change, RowChange::Insert(_)) {
+    // Postgres would reject the statement even if all rows exist.
+    let is_always_identity = |part: &ColumnValue<'_>| table.columns[part.name].is_always_identity;
+    let may_put = is_put && table.may_insert && !request.key.iter().any(is_always_identity);
+    if !may_put && !matches!(request.change, RowChange::Insert(_)) {
         return None;
     }
     // A column may have rounded the key of a put.

@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use fencegate::FenceName;
+use tokio::time::Instant;
 
 use super::{FunctionDefinition, TableDefinition};
 use crate::{
-    model::{FenceSetting, Function, Reader, Served, Table},
-    session::{caller::Caller, request_session::TimeSettings},
+    model::{FenceSetting, Function, Served, Table},
+    session::{caller::Caller, request_session::TimeSettings, runner::RequestContext},
 };
 
 /// The definitions of one request, by the names that requests use.
@@ -45,12 +46,6 @@ impl Definitions {
         }
     }
 
-    /// Returns for whom a read runs, unless it is plain.
-    pub(in crate::rows) fn caller_of_read(&self, reader: Reader<'_>, table: &Table) -> Option<Caller> {
-        let is_plain = self.table(table).has_plain_reads;
-        (!is_plain).then(|| self.caller(reader.client, reader.fence, Served::Table(table)))
-    }
-
     /// Returns the prefix of a fence column or a fence argument, and `None` for a fixed fence.
     pub(super) fn prefix<'a>(&'a self, served: Served<'a>) -> Option<&'a str> {
         match served {
@@ -65,9 +60,26 @@ impl Definitions {
         table.has_plain_writes && !table.has_late_effects && !table.has_citus
     }
 
+    /// Returns the context of a request that uses these tables and functions.
+    pub(crate) fn context<'a>(
+        &'a self,
+        fence: &'a str,
+        caller: Option<Caller>,
+        deadline: Instant,
+    ) -> RequestContext<'a> {
+        let names = self.tables.keys().chain(self.functions.keys());
+        RequestContext {
+            fence,
+            names: names.map(String::as_str).collect(),
+            caller,
+            time_settings: self.time_settings(),
+            deadline,
+        }
+    }
+
     /// Returns the session's time zone and date style, or `None` if the request uses no table and no
     /// function.
-    pub(crate) fn time_settings(&self) -> Option<&TimeSettings> {
+    fn time_settings(&self) -> Option<&TimeSettings> {
         let of_tables = self.tables.values().map(|table| &table.types);
         let mut types = of_tables.chain(self.functions.values().map(|function| &function.types));
         types.next().map(|types| &types.locale.time_settings)

@@ -35,6 +35,8 @@ pub(super) struct RelationDescription {
     /// Whether it is protected in optional mode, which has no fence.
     is_optional: bool,
     may_select: bool,
+    may_insert: bool,
+    may_update: bool,
     has_row_security: bool,
     has_citus: bool,
     has_late_effects: bool,
@@ -89,6 +91,9 @@ pub(in crate::rows) struct TableDefinition {
     pub has_row_security: bool,
     /// Whether the role may read at least one column. Writes need that, too, because they return the key.
     pub may_select: bool,
+    /// Whether the role may insert all columns, and update at least one.
+    pub may_insert: bool,
+    pub may_update: bool,
     pub sql: TableFragments,
 }
 
@@ -219,6 +224,8 @@ impl TableDefinition {
             identifier: relation.identifier,
             schema: relation.schema,
             may_select: relation.may_select,
+            may_insert: relation.may_insert,
+            may_update: relation.may_update,
             columns: relation.columns,
             types,
             key,

@@ -108,6 +108,8 @@ with recursive named (name, is_other, oid) as (
         'fence_column', p.fence_column,
         'is_optional', p.mode = 'optional' is true,
         'may_select', has_any_column_privilege(c.oid, 'select'),
+        'may_insert', has_table_privilege(c.oid, 'insert'),
+        'may_update', has_any_column_privilege(c.oid, 'update'),
         'has_row_security', row_security_active(c.oid),
         'has_citus', exists (select from pg_extension e where e.extname = 'citus'),
         -- Counts all triggers except row-level `before` triggers (bits 1 and 2). Of the internal triggers,
