@@ -33,6 +33,10 @@ impl Queue {
     }
 
     async fn start_on(is_pooled: bool, statements: &str, tables: &str) -> Self {
+        Self::start_with(is_pooled, "postgres", statements, tables).await
+    }
+
+    async fn start_with(is_pooled: bool, role: &str, statements: &str, tables: &str) -> Self {
         let backend = Backend::postgres().await;
         let mut sql = backend.session().await;
         sql.must("create table gate (id int primary key, n int); insert into gate values (1, 0)")
@@ -42,7 +46,7 @@ impl Queue {
         let url = if is_pooled {
             pooler.url()
         } else {
-            backend.url.clone()
+            backend.url.replace("postgres@", &format!("{role}@"))
         };
         let program = Program::new();
         let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--store-connections=2"]);
@@ -86,23 +90,32 @@ impl Queue {
         queued: usize,
         statement: &str,
     ) -> [HttpResponse; N] {
+        let mut blocker = self.occupy_connection().await;
+        let responses = requests.map(|request| tokio::spawn(request.into_future()));
+        until_queued(&self.client, queued).await;
+        self.sql.must(statement).await;
+        blocker.must("commit").await;
+        let mut responses = join_all(responses).await.into_iter();
+        std::array::from_fn(|_| responses.next().unwrap().unwrap())
+    }
+
+    /// Returns the session whose commit frees the gateway's connection.
+    async fn occupy_connection(&mut self) -> Session {
         let mut blocker = self.backend.session().await;
         blocker.must("begin; select from gate for update").await;
-        let gate = tokio::spawn(self.request("gate PATCH gate/1", json!({"n": 1})).into_future());
+        tokio::spawn(self.request("gate PATCH gate/1", json!({"n": 1})).into_future());
         self.sql
             .until("select count(*) > 0 from pg_locks where not granted")
             .await;
-        let responses = requests.map(|request| tokio::spawn(request.into_future()));
-        let gauge = format!("fencegate_batch_queue_writes {queued}\n");
-        eventually(CONDITION_TIMEOUT, async || {
-            self.client.get("/metrics").await.text().contains(&gauge)
-        })
-        .await;
-        self.sql.must(statement).await;
-        blocker.must("commit").await;
-        gate.await.unwrap().expect(200);
-        let mut responses = join_all(responses).await.into_iter();
-        std::array::from_fn(|_| responses.next().unwrap().unwrap())
+        blocker
+    }
+
+    async fn batched_writes(&self) -> usize {
+        let metrics = self.client.get("/metrics").await.text();
+        let sum = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("fencegate_batch_writes_sum "));
+        sum.map_or(0, |sum| sum.parse().unwrap())
     }
 
     async fn items(&mut self) -> String {
@@ -116,6 +129,14 @@ impl Queue {
             .text(&format!("select count(distinct xmin::text) from {rows}"))
             .await
     }
+}
+
+async fn until_queued(client: &HttpClient, writes: usize) {
+    let gauge = format!("fencegate_batch_queue_writes {writes}\n");
+    eventually(CONDITION_TIMEOUT, async || {
+        client.get("/metrics").await.text().contains(&gauge)
+    })
+    .await;
 }
 
 fn statuses<const N: usize>(responses: &[HttpResponse; N]) -> [u16; N] {
@@ -164,8 +185,7 @@ async fn writes_of_several_tenants_share_a_commit_and_keep_their_own_responses()
             .await;
         assert_eq!(statuses(&responses), [204; 3]);
         assert!(queue.items().await.starts_with("2b2 3c2 5c3 100"));
-        let metrics = queue.client.get("/metrics").await.text();
-        assert!(metrics.contains("fencegate_batch_writes_sum 12\n"), "{metrics}");
+        assert_eq!(queue.batched_writes().await, 12);
     }
 }
 
@@ -329,4 +349,157 @@ async fn batch_records_no_refusal_for_a_table_of_one_fence() {
     assert_eq!(statuses(&queue.together([post(2), post(2)]).await), [412, 412]);
     let refusals = "select count(reason) from fencegate.latest_table_refusal()";
     assert_eq!(queue.sql.text(refusals).await, "0");
+}
+
+/// The write of `c` arrives last, and then waits for a locked row.
+#[tokio::test]
+async fn write_keeps_its_position_if_its_batch_fails() {
+    let report = "create table report (like item including all); insert into report values (1, 'c', 0)";
+    let tables = "item:fence-column=tenant,report:fence-column=tenant";
+    let mut queue = Queue::start(&format!("{ITEMS}{report}"), tables).await;
+    let mut blocker = queue.occupy_connection().await;
+    let mut other = queue.backend.session().await;
+    other.must("begin; select from report for update").await;
+    let mut responses = Vec::new();
+    for (request, n) in [
+        ("b PATCH item/2", 1),
+        ("a PATCH item/1", -1),
+        ("c PATCH report/1", 1),
+    ] {
+        responses.push(tokio::spawn(
+            queue.request(request, json!({"n": n})).into_future(),
+        ));
+        until_queued(&queue.client, responses.len()).await;
+    }
+    blocker.must("commit").await;
+    for (response, status) in responses.iter_mut().zip([200, 422]) {
+        response.await.unwrap().expect(status);
+    }
+    other.must("commit").await;
+    responses.pop().unwrap().await.unwrap().expect(200);
+}
+
+/// The writes of `b` and `c` wait behind the batch that `a` fails, and behind its second failure.
+#[tokio::test]
+async fn failure_of_one_tenant_leaves_the_others_their_batches() {
+    let mut queue = Queue::start(ITEMS, "item:fence-column=tenant").await;
+    let mut blocker = queue.occupy_connection().await;
+    let mut responses = Vec::new();
+    for (request, n) in [
+        ("a PATCH item/1", -1),
+        ("a PATCH item/1", -1),
+        ("b POST item", 5),
+        ("c POST item", 5),
+    ] {
+        responses.push(tokio::spawn(
+            queue.request(request, json!({"n": n})).into_future(),
+        ));
+        until_queued(&queue.client, responses.len()).await;
+    }
+    blocker.must("commit").await;
+    for (response, status) in responses.into_iter().zip([422, 422, 201, 201]) {
+        response.await.unwrap().expect(status);
+    }
+    assert_eq!(queue.commits("item where n = 5").await, "1");
+}
+
+#[tokio::test]
+async fn reserved_connection_carries_only_the_writes_of_its_fence() {
+    let rows = "insert into item select n, 'a', 0 from generate_series(11, 20) n";
+    let mut served = super::ServedTables::start(&[ITEMS, rows], &["item:fence-column=tenant"]).await;
+    let client = &served.client;
+    let (a, b) = (
+        client.acquire_for("a", "1h").await,
+        client.acquire_for("b", "1h").await,
+    );
+    let patch = |fence: &str, token: &str, id: i32| {
+        let request = client.request("PATCH", &format!("/v1/fences/{fence}/tables/item/{id}"));
+        request
+            .token(token)
+            .body(json!({"n": 1}).to_string())
+            .into_future()
+    };
+    // The seven common connections, and the one that is reserved for `a`.
+    let mut blocker = served.backend.session().await;
+    blocker
+        .must("begin; select from item where id between 11 and 18 for update")
+        .await;
+    let mut writes = Vec::new();
+    for id in 11..=18 {
+        writes.push(tokio::spawn(patch("a", &a, id)));
+        let blocked = format!(
+            "select count(*) = {} from pg_locks where not granted",
+            writes.len()
+        );
+        served.sql.until(&blocked).await;
+    }
+    writes.extend([19, 20].map(|id| tokio::spawn(patch("a", &a, id))));
+    until_queued(client, 2).await;
+    patch("b", &b, 2).await.expect(200);
+    assert_eq!(served.sql.must("select from item where n = 1").await, 1);
+    blocker.must("commit").await;
+    for write in writes {
+        write.await.unwrap().expect(200);
+    }
+}
+
+/// The constraint is plain, and takes each row a tenth of a second or more.
+#[tokio::test]
+async fn slow_writes_form_no_large_batch() {
+    let slow = "alter table item add check (md5(repeat(tenant, 100000000)) <> '') not valid";
+    let mut queue = Queue::start(&format!("{ITEMS}{slow}"), "item:fence-column=tenant").await;
+    let requests: [_; 12] = std::array::from_fn(|_| queue.request("a POST item", json!({"n": 1})));
+    assert_eq!(statuses(&queue.together(requests).await), [201; 12]);
+    let sizes = "select array_agg(size order by first)::text
+                   from (select count(*) as size, min(id) as first from item where n = 1 group by xmin::text) s";
+    let sizes = queue.sql.text(sizes).await;
+    assert!(
+        sizes.starts_with("{8,") && sizes.matches(',').count() >= 2,
+        "{sizes}"
+    );
+}
+
+/// The batch waits for the table's lock in vain, and then each write waits alone.
+#[tokio::test]
+async fn writes_of_a_failed_batch_wait_for_their_lock() {
+    let mut queue = Queue::start(ITEMS, "item:fence-column=tenant").await;
+    let mut other = queue.backend.session().await;
+    other.must("begin; insert into item values (4, 'a', 0)").await;
+    let requests = [("a POST item", 4), ("b POST item", 5)];
+    let requests = requests.map(|(request, id)| queue.request(request, json!({"id": id, "n": 1})));
+    let mut observer = queue.backend.session().await;
+    let unlock = async {
+        let has_waited = "select count(*) > 0 from pg_locks l join pg_stat_activity a using (pid)
+                           where clock_timestamp() - waitstart > '300 ms' and query like '%insert into public.item%'";
+        observer.until(has_waited).await;
+        other.must("rollback").await;
+    };
+    let (responses, ()) = tokio::join!(queue.together(requests), unlock);
+    assert_eq!(statuses(&responses), [201; 2]);
+    assert_eq!(queue.batched_writes().await, 2);
+}
+
+#[tokio::test]
+async fn batch_that_postgres_would_always_reject_is_not_tried() {
+    let role = "create role gateway login; grant usage on schema fencegate to gateway;
+                grant all on all tables in schema fencegate, public to gateway;
+                grant execute on all routines in schema fencegate to gateway";
+    for (change, method, status) in [
+        ("alter table item alter id set generated always", "PUT", 200),
+        ("revoke insert on item from gateway", "PUT", 200),
+        ("revoke update on item from gateway", "DELETE", 204),
+    ] {
+        let statements = format!("{ITEMS}{role}; {change}");
+        let mut queue = Queue::start_with(false, "gateway", &statements, "item:fence-column=tenant").await;
+        let requests = [format!("a {method} item/1"), format!("b {method} item/2")];
+        let [one, other] = requests.map(|request| queue.request(&request, json!({"n": 1})));
+        let last = queue.request("gate PATCH gate/1", json!({"n": 2}));
+        let batched = if method == "PUT" { 2 } else { 0 };
+        let responses = queue
+            .together_after([one, other, last], batched + 1, "select")
+            .await;
+        assert_eq!(statuses(&responses), [status, status, 200], "{change}");
+        assert_eq!(queue.batched_writes().await, batched, "{change}");
+        assert_eq!(queue.commits("item where n = 1").await, (batched / 2).to_string());
+    }
 }

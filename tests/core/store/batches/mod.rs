@@ -1,4 +1,4 @@
-//! Group commit: many writes in one statement, each with its own answer.
+//! Batches of records: many writes in one statement, each with its own answer.
 
 mod latency;
 
@@ -43,6 +43,10 @@ async fn hold_writes(backend: &Backend) -> Session {
 
 /// Sends writes that go in few batches.
 async fn write_together(backend: &Backend, writes: &[Write]) -> Vec<Result<WriteResult, StoreError>> {
+    // Otherwise the writes would leave their batches after some milliseconds, and wait alone.
+    let patient = "alter function fencegate.write_record set lock_timeout = 0;
+                   alter function fencegate.write_records set lock_timeout = 0";
+    backend.session().await.must(patient).await;
     let mut held = hold_writes(backend).await;
     let release = async {
         held.until(
@@ -159,7 +163,7 @@ async fn batch_whose_session_ends_fails_alone() {
     let token = backend.grant("f").await;
     let store = Arc::new(PostgresStore::new(backend.pool()));
     let mut admin = backend.session().await;
-    // Otherwise the write waits for 50 ms at a time, and its next attempt shares a batch with the second one.
+    // Otherwise the write leaves its batch after 50 ms.
     admin
         .must("alter function fencegate.write_record set lock_timeout = 0")
         .await;
@@ -279,6 +283,53 @@ async fn write_that_postgres_rejects_fails_alone() {
         assert_eq!(answer.is_err(), i % 33 == 7, "{i}: {answer:?}");
     }
     assert_eq!(backend.text("f", "k95").await.as_deref(), Some("99"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_one_of_several_puts_finds_a_record_absent() {
+    let backend = Backend::postgres().await;
+    let token = backend.grant("f").await;
+    let create = |key, text| Write {
+        condition: Condition::Absent,
+        ..put("f", &token, key, text)
+    };
+    let writes = [create("other", "x"), create("k", "first"), create("k", "second")];
+    let results = write_together(&backend, &writes).await;
+    assert!(
+        matches!(
+            results[..],
+            [Ok(_), Ok(_), Err(StoreError::Condition { current: Some(_) })]
+        ),
+        "{results:?}"
+    );
+    assert_eq!(backend.text("f", "k").await.as_deref(), Some("first"));
+}
+
+/// Each import has 256 writes in flight, and transactions that wait for a record hold all other connections.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn five_imports_fit_beside_blocked_transactions() {
+    let backend = Backend::postgres().await;
+    let token = backend.grant("f").await;
+    backend.put("f", &token, "locked", "{}").await.unwrap();
+    let mut other = backend.session().await;
+    other.must("begin; select from fencegate.record for update").await;
+    let mut patches = JoinSet::new();
+    for _ in 0..20 {
+        let patch = Write {
+            change: Change::Merge(MergePatch::new(b"{}", 100).unwrap()),
+            ..put("f", &token, "locked", "")
+        };
+        let store = backend.store.clone();
+        patches.spawn(async move { store.write(patch).await });
+    }
+    other
+        .until("select count(*) = 8 from pg_locks where not granted")
+        .await;
+    let writes = Vec::from_iter((0..5 * 256).map(|n| put("f", &token, &n.to_string(), "x")));
+    for result in write_all(&backend, &writes).await {
+        result.unwrap();
+    }
+    assert!(patches.try_join_next().is_none());
 }
 
 /// A token that was found stale is refused from memory. No token is ever accepted from memory.
