@@ -2,6 +2,11 @@
 //!
 //! The result has its `timestamptz` values in UTC. The session's time zone affects only JSON that the
 //! function builds itself.
+//!
+//! ```sql
+//! select (select fencegate.row_json(called.result) from (select pay(id => $1::int) as result) called) as json
+//!  where fencegate.try_enter($2, $3)
+//! ```
 
 use sqlx::Row;
 

@@ -3,6 +3,14 @@
 //! The fence and the values of the filters are constants in the statement, so that Postgres can use partial
 //! indexes, and plans for the size of this tenant. Only the position and the token are parameters. A worker
 //! that repeats its filter therefore repeats a statement, which the session keeps prepared if it has room.
+//!
+//! ```sql
+//! with measured as (select json, <whether the page still has room for it> as fits
+//!                     from (select to_json(t.*)::text as json
+//!                             from (select * from invoice t where t.paid = 'false' and t.id > $1::int
+//!                                    order by t.id limit 101) t) page)
+//! select string_agg(json, ',') filter (where fits), <whether more rows follow>, ... from measured
+//! ```
 
 use async_trait::async_trait;
 use fencegate::internal::database::SqlState;

@@ -153,6 +153,14 @@ impl<'a> RowWriter<'a> {
     /// Postgres evaluates the `where` first, so the triggers of a protected table find the token. Safety does
     /// not depend on that order, because any rejection rolls the whole statement back. The subquery on
     /// `written` fails if a second row was written.
+    ///
+    /// ```sql
+    /// with written as (update invoice t set paid = $3::boolean where t.tenant = $1 and t.id = $2::int
+    ///                  returning t.*)
+    /// select coalesce((select case when <the checks> then array[<the version of t>] end from written t),
+    ///                 <the rejection for a missing row>)
+    ///  where fencegate.try_enter($4, $5) and <the table has not changed>
+    /// ```
     fn statement(
         &mut self,
         request: &RowRequest<'a>,

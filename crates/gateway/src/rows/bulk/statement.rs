@@ -4,6 +4,13 @@
 //! update a row if the request omits a `not null` column. The statement therefore updates such rows first
 //! with a plain `update`, and then inserts the rest.
 //!
+//! ```sql
+//! with source as (select c0::int as c0, c1::numeric as c1 from json_to_recordset($1) ...),
+//!      written as (insert into invoice as t (id, amount) select s.c0, s.c1 from source s
+//!                  on conflict (id) do update set amount = excluded.amount returning t.id as k0)
+//! select count(*) as written, ..., <the checks> from written w where (select fencegate.try_enter($2, $3))
+//! ```
+//!
 //! In all fragments, `t` is a row of the table, and `s` is a row of the [`RowSource`].
 
 use super::{Bulk, skipped_rows::SkipCheck, source::RowSource};
