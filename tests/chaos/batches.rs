@@ -18,10 +18,12 @@ const TAKEOVERS: usize = 120;
 const TAKEOVER_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The constraint makes each row slow, so that takeovers meet batches between their check and their commit.
+/// A cascade refers to the table, but no insert fires it.
 const SCHEMA: &str = "
     create table entry (id int primary key, tenant text, token text,
                         check (md5(repeat(token, 10000)) <> ''));
     create index on entry (token);
+    create table remark (entry int references entry on update cascade on delete cascade);
     select fencegate.protect('entry', fence_column => 'tenant')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -40,6 +40,8 @@ class Pair:
     distribution: str
     # The part of FENCE that the fence column lacks.
     prefix: str
+    # Whether another table refers to it with cascades.
+    has_cascade: bool
 
     sides = ("served", "twin")
 
@@ -61,6 +63,7 @@ class Pair:
             is_protected=is_local and random.random() < 0.4,
             distribution=random.choice(distributions) if on_citus else "",
             prefix=random.choice(["", FENCE[:4]]),
+            has_cascade=is_local and random.random() < 0.4,
         )
 
     def name(self, side: str) -> str:
@@ -73,7 +76,10 @@ class Pair:
         return f"--table={self.name('served')}:{fence}"
 
     def state(self, side: str) -> str:
-        return f"table {self.name(side)} order by id"
+        table = self.name(side)
+        if self.has_cascade:
+            return f"select *, (select count(*) from {table}_line) as lines from {table} order by id"
+        return f"table {table} order by id"
 
     def counters(self) -> list[tuple[str, str]]:
         return [(trigger, event) for trigger in self.triggers for event in ("insert", "update", "delete")]
@@ -96,10 +102,16 @@ class Pair:
             ]
         if self.distribution:
             statements.append("select " + self.distribution.format(table))
-        else:
+        elif not self.has_cascade:
+            # With this trigger, no insert or update is plain.
             trigger = TRIGGERS["before_row"].format("level", "insert or update", table)
             statements.append(f"create {trigger} execute function note_level()")
         statements.append(f"insert into {table} (id, name) select generate_series(1, 6), 'first'")
+        if self.has_cascade:
+            statements += [
+                f"create table {table}_line (id int references {table} on update cascade on delete cascade)",
+                f"insert into {table}_line select id from {table}; grant all on {table}_line to public",
+            ]
         for kind, event in self.counters():
             counter = f"{table}_{kind}_{event}"
             trigger = TRIGGERS[kind].format(counter, event, table)

@@ -503,3 +503,22 @@ async fn batch_that_postgres_would_always_reject_is_not_tried() {
         assert_eq!(queue.commits("item where n = 1").await, (batched / 2).to_string());
     }
 }
+
+#[tokio::test]
+async fn only_writes_that_fire_no_cascade_share_a_commit() {
+    let lines =
+        "create table line (item int references item on update cascade on delete cascade, tenant text);
+                 insert into line values (1, 'b'), (2, 'b');
+                 select fencegate.protect('line', fence_column => 'tenant')";
+    let mut queue = Queue::start(&format!("{ITEMS}{lines}"), "item:fence-column=tenant").await;
+    let patches = ["a PATCH item/1", "b PATCH item/2"].map(|request| queue.request(request, json!({"n": 1})));
+    assert_eq!(statuses(&queue.together(patches).await), [200, 200]);
+    assert_eq!(queue.commits("item where n = 1").await, "1");
+    // In one statement, the token of `b` would admit the cascade of `a`.
+    let [one, other] =
+        ["a DELETE item/1", "b DELETE item/2"].map(|request| queue.request(request, json!({})));
+    let last = queue.request("gate PATCH gate/1", json!({"n": 2}));
+    let responses = queue.together_after([one, other, last], 1, "select").await;
+    assert_eq!(statuses(&responses), [403, 204, 200]);
+    assert_eq!(queue.items().await, "1a1 3c0");
+}

@@ -70,7 +70,7 @@ const ADD_TRIGGERS: &str = "
     create function pass() returns trigger language plpgsql as 'begin return null; end';
     do $$ declare name text; begin
         for name in select quote_ident(tablename) from pg_tables where schemaname = 'public' loop
-            execute format('create trigger pass after update on %s execute function pass()', name);
+            execute format('create trigger pass after insert or update or delete on %s execute function pass()', name);
         end loop;
     end $$;";
 

@@ -2,6 +2,8 @@
 
 use testkit::Backend;
 
+use super::ServedTables;
+
 const OBJECTS: &str = r#"
     create extension moddatetime; create extension pg_trgm; create extension citext;
     create extension "uuid-ossp";
@@ -117,4 +119,85 @@ async fn only_listed_code_is_plain() {
         assert_eq!(sql.text(query).await, expected, "{change}");
         sql.must("rollback").await;
     }
+}
+
+#[tokio::test]
+async fn write_counts_only_the_triggers_that_it_fires() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    sql.must(OBJECTS).await;
+    let foreign_key = "alter table other add foreign key (id) references t";
+    for (change, expected) in [
+        (
+            format!("{foreign_key} on delete cascade"),
+            "{insert,update,key_update}",
+        ),
+        (
+            format!("{foreign_key} on update cascade"),
+            "{insert,update,delete}",
+        ),
+        (
+            format!("{foreign_key} on update set default on delete set null"),
+            "{insert,update}",
+        ),
+        (
+            "create trigger x after insert on t execute function pass()".into(),
+            "{update,key_update,delete}",
+        ),
+        (
+            "create trigger x after update of at on t execute function pass()".into(),
+            "{insert,delete}",
+        ),
+        ("alter table t add a int default mine()".into(), "{}"),
+    ] {
+        sql.must(&format!(
+            "begin; create table t (id int primary key, at timestamptz); {change}"
+        ))
+        .await;
+        let query = "select plain_commands::text from fencegate.table_code('t'::regclass)";
+        assert_eq!(sql.text(query).await, expected, "{change}");
+        sql.must("rollback").await;
+    }
+}
+
+/// Each write but the first changes a referenced column, some without naming it. Its cascade must see its fence.
+#[tokio::test]
+async fn write_that_can_cascade_has_its_settings() {
+    let create = "
+        create extension moddatetime;
+        create table customer (id int primary key, code text unique, name text);
+        create table invoice (code text references customer (code) on update cascade on delete cascade);
+        create table visit (id int primary key, at timestamptz unique default now(), note text);
+        create table call (like visit including all);
+        create table log (of_visit timestamptz references visit (at) on update cascade,
+                          of_call timestamptz references call (at) on update cascade);
+        create function touch() returns trigger language plpgsql as 'begin NEW.AT := now(); return new; end';
+        create trigger touch before update on visit for each row execute function touch();
+        create trigger touch before update on call for each row execute function moddatetime(at);
+        create table audit (fence text);
+        create function note() returns trigger language plpgsql as $$ begin
+            insert into audit values (current_setting('fencegate.fence', true));
+            return null;
+        end $$;
+        create trigger note after update or delete on invoice for each row execute function note();
+        create trigger note after update on log for each row execute function note();
+        insert into customer values (1, 'a', 'Ada'); insert into invoice values ('a');
+        insert into visit values (1); insert into call values (1); insert into log values (now(), now())";
+    let tables = [
+        "customer:fence=billing",
+        "visit:fence=billing",
+        "call:fence=billing",
+    ];
+    let mut served = ServedTables::start(&[create], &tables).await;
+    let requests = r#"
+        PATCH billing/tables/customer/1 | token: $t | {"name": "Ada L."} -> 200
+        PATCH billing/tables/customer/1 | token: $t | {"code": "b"} -> 200
+        PUT billing/tables/customer/1 | token: $t | {"code": "c"} -> 200
+        POST billing/tables/customer | token: $t | prefer: resolution=merge-duplicates | [{"id": 1, "code": "d"}]
+        -> 200
+        PATCH billing/tables/(visit|call)/1 | token: $t | {"note": "late"} -> 200
+        DELETE billing/tables/customer/1 | token: $t -> 204
+    "#;
+    served.as_holder(requests).await;
+    assert_eq!(served.rows("audit").await, ["(billing)"; 6].join(" "));
 }

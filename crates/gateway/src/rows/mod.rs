@@ -121,14 +121,18 @@ impl<'a> RowWriter<'a> {
         self.session.switch_caller(caller).await
     }
 
+    fn is_plain(&self) -> bool {
+        self.session.caller().is_none()
+    }
+
     /// Returns the conditions that reject a write of this request if the table has changed.
     fn definition_checks(&self, table: &'a TableDefinition) -> &'a DefinitionChecks {
-        table.sql.checks(self.session.caller().is_none())
+        table.sql.checks(self.is_plain())
     }
 
     /// Returns whether a written row of this table may change again before the commit.
     fn needs_reread(&self, table: &TableDefinition) -> bool {
-        table.has_late_effects || self.has_side_effects
+        !self.is_plain() && (table.has_late_effects || self.has_side_effects)
     }
 
     /// Returns the condition with which the next statement enters the fences, if it has to.

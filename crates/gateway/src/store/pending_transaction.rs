@@ -29,6 +29,7 @@ pub(super) struct PendingTransaction<'a> {
     transaction: &'a Transaction,
     key: Option<&'a RequestKey<'a>>,
     definitions: &'a Definitions,
+    is_plain: bool,
     /// The encoded rows of a bulk write. An encoding error is reported only after the idempotency key and the
     /// token are checked, because a replayed response or a refusal takes precedence.
     bulk: Option<Result<PreparedBulk<'a>, StoreError>>,
@@ -121,6 +122,10 @@ impl<'a> PendingTransaction<'a> {
             transaction,
             key,
             definitions,
+            is_plain: transaction
+                .operations
+                .iter()
+                .all(|operation| definitions.is_plain(operation)),
             bulk: None,
         }
     }
@@ -182,9 +187,7 @@ impl<'a> PendingTransaction<'a> {
 
     /// Returns for whom an operation runs, if it uses a table or a function, and the request is not plain.
     fn caller_of(&self, operation: &Operation) -> Option<Caller> {
-        let served = operation
-            .served()
-            .filter(|_| !self.definitions.has_plain_writes())?;
+        let served = operation.served().filter(|_| !self.is_plain)?;
         Some(
             self.definitions
                 .caller(&self.transaction.client, operation.fence(), served),
@@ -205,7 +208,7 @@ impl<'a> PendingTransaction<'a> {
     /// own checks, and raises an error if one fails.
     fn is_single_statement(&self) -> bool {
         let operations = &self.transaction.operations[..];
-        matches!(operations, [Operation::Row(row)] if self.definitions.is_self_contained(&row.table))
+        matches!(operations, [Operation::Row(_)]) && self.is_plain && !self.definitions.has_citus()
     }
 
     /// Begins a transaction, and claims the key in the same round trip.

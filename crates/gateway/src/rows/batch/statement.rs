@@ -53,7 +53,11 @@ impl BatchedWrite {
         let token = transaction.whole_tokens.get(&operation.fence)?;
         let request = RowRequest::new(Scope::writable(table, &operation.fence).ok()?, operation).ok()?;
         let is_simple = transaction.tokens.len() == 1 && !transaction.returns_rows;
-        if !is_simple || !table.allows_batches || needs_own_checks(&request) {
+        if !is_simple
+            || !table.allows_batches
+            || !table.is_plain_write(&operation.change)
+            || needs_own_checks(&request)
+        {
             return None;
         }
         let mut sql = StatementBuilder::with_elements(request.scope);
@@ -118,21 +122,9 @@ fn needs_own_checks(request: &RowRequest<'_>) -> bool {
         || table
             .fence_column()
             .is_some_and(|name| table.columns[name].is_generated)
-        || changes_referenced_column(request)
-}
-
-/// Returns whether an update may change a column to which a foreign key refers. Postgres checks that after
-/// the statement, by when another tenant's write may have taken the old value, and with it the referring
-/// rows.
-fn changes_referenced_column(request: &RowRequest<'_>) -> bool {
-    let table = request.scope.table;
-    let mut referenced = table.columns.iter().filter(|(_, column)| column.is_referenced);
-    referenced.any(|(name, column)| match request.change {
-        RowChange::Insert(_) | RowChange::Delete(_) => false,
-        _ if column.is_generated => true,
-        RowChange::Put(..) => !table.is_in_key(name) && table.fence_column() != Some(name),
-        RowChange::Patch(..) => request.values.iter().any(|value| value.name == name),
-    })
+        // Postgres checks a foreign key after the statement, by when another tenant's write may have taken the
+        // old value, and with it the referring rows.
+        || table.may_change_referenced_column(request.change)
 }
 
 /// Returns the update or the delete of the rows that exist, if the writes can have one. It leaves out the

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{FunctionDefinition, TableDefinition};
 use crate::{
-    model::{FenceSetting, Function, Served, Table},
+    model::{FenceSetting, Function, Operation, Served, Table},
     session::{caller::Caller, request_session::TimeSettings, runner::RequestContext},
 };
 
@@ -28,10 +28,14 @@ impl Definitions {
         &self.functions[&function.name]
     }
 
-    /// Returns whether the catalog proves that a request which writes these tables runs no code of the
-    /// user's.
-    pub(crate) fn has_plain_writes(&self) -> bool {
-        self.functions.is_empty() && self.tables.values().all(|table| table.has_plain_writes)
+    /// Returns whether the catalog proves that an operation runs no code of the user's.
+    pub(crate) fn is_plain(&self, operation: &Operation) -> bool {
+        match operation {
+            Operation::Record(_) | Operation::Complete(_) => true,
+            Operation::Row(row) => self.table(&row.table).is_plain_write(&row.change),
+            Operation::Bulk(bulk) => self.table(&bulk.table).is_plain_bulk_write(bulk.resolution),
+            Operation::Call(_) => false,
+        }
     }
 
     /// Returns for whom an operation on a table or a function runs.
@@ -54,10 +58,8 @@ impl Definitions {
         }
     }
 
-    /// Returns whether the write of one row of this table can check all of its effects in the same statement.
-    pub(crate) fn is_self_contained(&self, table: &Table) -> bool {
-        let table = self.table(table);
-        table.has_plain_writes && !table.has_late_effects && !table.has_citus
+    pub(crate) fn has_citus(&self) -> bool {
+        self.tables.values().any(|table| table.has_citus)
     }
 
     /// Returns the context of a request that uses these tables and functions.

@@ -7,6 +7,7 @@ mod fence_prefixes;
 mod fingerprint;
 mod fragments;
 mod function;
+mod plain_writes;
 mod row_security;
 mod table;
 mod table_changes;

@@ -9,6 +9,7 @@ use super::{
     fingerprint::Fingerprint,
     fragments::{ColumnFragments, TableFragments},
     internal_object,
+    plain_writes::Command,
 };
 use crate::{
     model::{FenceSource, RowError, ServedOutline, Table, TableFence},
@@ -45,6 +46,7 @@ pub(super) struct RelationDescription {
     deferrable_triggers: Vec<String>,
     has_plain_reads: bool,
     has_plain_writes: bool,
+    plain_commands: Vec<Command>,
     allows_batches: bool,
     blocking_rules: Vec<String>,
     has_children: bool,
@@ -74,9 +76,10 @@ pub(in crate::rows) struct TableDefinition {
     pub deferrable_constraints: Vec<String>,
     /// Those of them that are triggers, and so can change a row.
     pub deferrable_triggers: Vec<String>,
-    /// Whether a read, and a write, runs no code of the user's: see `sql/rows/table_code.sql`.
+    /// Whether a read, and every write, runs no code of the user's: see `sql/rows/table_code.sql`.
     pub has_plain_reads: bool,
     pub has_plain_writes: bool,
+    pub(super) plain_commands: Vec<Command>,
     /// Whether plain writes may share a statement.
     pub allows_batches: bool,
     /// The names of the rules that Postgres rejects in the gateway's statements, which write in a `with`.
@@ -142,6 +145,8 @@ pub(in crate::rows) struct Column {
     pub has_update_trigger: bool,
     /// Whether a foreign key refers to it.
     pub is_referenced: bool,
+    /// Whether a plain trigger may set it in each update.
+    pub is_stamped: bool,
     #[serde(skip)]
     pub sql: ColumnFragments,
     has_default: bool,
@@ -209,7 +214,7 @@ impl TableDefinition {
         }
         let key_columns = key.iter().map(|name| &relation.columns[name]);
         let key_columns = key_columns.map(|column| (&*column.identifier, types.base(column.type_oid)));
-        let allows_batches = relation.allows_batches && relation.has_plain_writes && !relation.has_citus;
+        let allows_batches = relation.allows_batches && !relation.has_citus;
         // Citus would send the checks to its workers, whose catalogs differ.
         let fingerprint = (!relation.has_citus).then_some(fingerprint);
         Ok(Self {
@@ -237,6 +242,7 @@ impl TableDefinition {
             deferrable_triggers: relation.deferrable_triggers,
             has_plain_reads: relation.has_plain_reads,
             has_plain_writes: relation.has_plain_writes,
+            plain_commands: relation.plain_commands,
             blocking_rules: relation.blocking_rules,
             has_children: relation.has_children,
             relations: relation.relations,

@@ -72,6 +72,14 @@ with recursive named (name, is_other, oid) as (
      where a.attgenerated <> ''
 ), watched (name) as (
     select a.attname from own_trigger t join pg_attribute a on a.attrelid = t.tgrelid and a.attnum = any (t.tgattr)
+), stamped (name) as (
+    -- The columns that a `before update` trigger may set, if updates are plain. Such a trigger names them in its
+    -- source, or in its only argument.
+    select a.attname from pg_trigger t join pg_proc p on p.oid = t.tgfoid, attribute a
+     where t.tgrelid = (select oid from relation) and t.tgtype & 19 = 19
+       and p.pronamespace <> 'fencegate'::regnamespace
+       and (lower(a.attname) = any (regexp_split_to_array(lower(p.prosrc collate "C"), '[^[:alnum:]_]+')::name[])
+            or t.tgargs = convert_to(a.attname, getdatabaseencoding()) || decode('00', 'hex'))
 ), foreign_key as (
     -- Those that refer to the table. No index finds them, but each has a trigger here.
     select k.conrelid, k.confkey from own_trigger t,
@@ -128,6 +136,7 @@ with recursive named (name, is_other, oid) as (
         'deferrable_triggers', array(select name from deferrable_constraint where is_trigger order by 1),
         'has_plain_reads', (select has_plain_reads from code),
         'has_plain_writes', (select has_plain_writes from code),
+        'plain_commands', (select plain_commands from code),
         -- A batch would lock all partitions. Postgres checks a deferrable constraint and a foreign key after
         -- the statement, so one write could make up for another that fails by itself.
         'allows_batches', c.relkind = 'r' and not c.relhassubclass and not c.relispartition
@@ -168,6 +177,7 @@ with recursive named (name, is_other, oid) as (
                                'has_default', a.attgenerated = '' and (a.atthasdef or (
                                    select t.typdefault is not null from pg_type t where t.oid = a.atttypid)),
                                'is_referenced', a.attnum in (select unnest(confkey) from foreign_key),
+                               'is_stamped', a.attname in (table stamped),
                                'has_update_trigger', a.attname in (table watched),
                                'has_private_sequence', case when a.attidentity = 'd' then has_sequence_privilege(
                                    pg_get_serial_sequence(c.oid::regclass::text, a.attname), 'usage, update')

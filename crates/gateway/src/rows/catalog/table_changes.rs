@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use tokio::time::Instant;
 
-use super::TableDefinition;
+use super::{TableDefinition, plain_writes::Command};
 use crate::rows::types::TypeOid;
 
 /// What each table was like at the last read of its definition. Unlike the cached definition, that outlasts a
@@ -20,8 +20,8 @@ pub(super) struct TableChanges {
 struct TableState {
     /// The type and its modifier, by column. A session's plans keep the old ones.
     types: BTreeMap<String, (TypeOid, i32)>,
-    /// Whether reads and writes are plain. New code may have run in a rejected write, without a reset.
-    is_plain: [bool; 2],
+    /// Whether reads are plain, and which writes are. New code may have run in a rejected write, without a reset.
+    plainness: (bool, Vec<Command>),
 }
 
 impl TableChanges {
@@ -30,7 +30,7 @@ impl TableChanges {
         let types = columns.map(|(name, column)| (name.clone(), (column.type_oid, column.modifier)));
         let state = TableState {
             types: types.collect(),
-            is_plain: [definition.has_plain_reads, definition.has_plain_writes],
+            plainness: (definition.has_plain_reads, definition.plain_commands.clone()),
         };
         let last = self.tables.insert(table.to_owned(), state);
         if last.is_some_and(|last| last != self.tables[table]) {
