@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 133;
+    revision constant int := 134;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -432,6 +432,7 @@ as $$
         ('slow_protections', ''),
         ('statement_seed', ''),
         ('status_report', 'fence,max_fences'),
+        ('store_answer', 'key,fingerprint,versions,existed,inserted_keys,body,seconds'),
         ('store_success', 'run'),
         ('stored_answer', 'key'),
         ('stored_fence', 'fence,fence_column'),
@@ -467,6 +468,7 @@ as $$
         ('unprotect_schema', 'target'),
         ('unregister_session', 'key'),
         ('value_in_utc', 'value,sample'),
+        ('version_of', 'value'),
         ('wait', 'fence,timeout,ttl,label,token'),
         ('wait_for_attempt', 'nonce'),
         ('wait_for_renewal', 'fence,hash'),
@@ -1479,7 +1481,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 133$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 134$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -7692,9 +7694,10 @@ $file$;
 -- sql/rows/claim_idempotency_key.sql
 execute $file$
 -- Returns whether a request may run under this key: no other request has claimed it, and no answer is stored.
--- The claim lasts until the transaction ends, which inserts the key together with its answer.
+-- The claim lasts until the transaction ends, which inserts the key together with its answer. It waits for
+-- an upgrade that has locked the table, but never for another request.
 create or replace function fencegate.claim_idempotency_key(key bytea) returns boolean
-    language plpgsql volatile set enable_seqscan = off set lock_timeout = '300ms'
+    language plpgsql volatile set enable_seqscan = off set lock_timeout = 0
 as $$
 begin
     if not pg_try_advisory_xact_lock(fencegate.token_lock(key)) then
@@ -8099,6 +8102,25 @@ end;
 $$;
 $file$;
 
+-- sql/rows/store_answer.sql
+execute $file$
+-- Stores a response under an idempotency key that this transaction has claimed, and returns its versions. The key
+-- and the fingerprint are hexadecimal. The gateway sends this call with its commit, where it cannot prepare a
+-- statement, so the function keeps the plan instead.
+create or replace function fencegate.store_answer(
+    key text, fingerprint text, versions bigint[], existed boolean[], inserted_keys text[], body text,
+    seconds float8
+) returns bigint[] language plpgsql volatile
+as $$
+begin
+    insert into fencegate.idempotency_key (scope, fingerprint, versions, existed, inserted_keys, body, expires_at)
+    values (pg_catalog.decode(key, 'hex'), pg_catalog.decode(fingerprint, 'hex'), versions, existed, inserted_keys,
+            body, pg_catalog.clock_timestamp() + pg_catalog.make_interval(secs => seconds));
+    return versions;
+end;
+$$;
+$file$;
+
 -- sql/rows/stored_answer.sql
 execute $file$
 -- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is
@@ -8308,6 +8330,19 @@ declare
 begin
     converted := value;
     return converted;
+end;
+$$;
+$file$;
+
+-- sql/rows/version_of.sql
+execute $file$
+-- Returns the version of a row, whatever the session's settings are. In a statement that is not prepared, this
+-- call is planned much faster than fencegate.row_version, which Postgres inlines.
+create or replace function fencegate.version_of(value anyelement) returns bigint
+    language plpgsql stable set timezone = 'UTC' set datestyle = 'ISO' set extra_float_digits = 1
+as $$
+begin
+    return fencegate.row_version(pg_catalog.to_json(value)::text);
 end;
 $$;
 $file$;
@@ -10463,10 +10498,12 @@ grant execute on function
     fencegate.save_session(boolean),
     fencegate.session_setting_names(boolean),
     fencegate.setting_names_in(text, text),
+    fencegate.store_answer(text, text, bigint[], boolean[], text[], text, float8),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),
-    fencegate.value_in_utc(text, anyelement)
+    fencegate.value_in_utc(text, anyelement),
+    fencegate.version_of(anyelement)
 to public;
 $file$;
 

@@ -1,7 +1,8 @@
 -- Returns whether a request may run under this key: no other request has claimed it, and no answer is stored.
--- The claim lasts until the transaction ends, which inserts the key together with its answer.
+-- The claim lasts until the transaction ends, which inserts the key together with its answer. It waits for
+-- an upgrade that has locked the table, but never for another request.
 create or replace function fencegate.claim_idempotency_key(key bytea) returns boolean
-    language plpgsql volatile set enable_seqscan = off set lock_timeout = '300ms'
+    language plpgsql volatile set enable_seqscan = off set lock_timeout = 0
 as $$
 begin
     if not pg_try_advisory_xact_lock(fencegate.token_lock(key)) then

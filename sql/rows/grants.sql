@@ -16,8 +16,10 @@ grant execute on function
     fencegate.save_session(boolean),
     fencegate.session_setting_names(boolean),
     fencegate.setting_names_in(text, text),
+    fencegate.store_answer(text, text, bigint[], boolean[], text[], text, float8),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
     fencegate.type_parts(oid[]),
-    fencegate.value_in_utc(text, anyelement)
+    fencegate.value_in_utc(text, anyelement),
+    fencegate.version_of(anyelement)
 to public;

@@ -201,7 +201,7 @@ async fn fatal_error_of_a_pooler_hides_no_commit(triggers: &str) {
     let commit = if triggers.is_empty() {
         "note-"
     } else {
-        "as body; commit"
+        "commit and chain"
     };
     for code in ["58000", "XX000", "57P01", "08P01"] {
         let fields = format!("SFATAL\0VFATAL\0C{code}\0Mthe server is gone\0\0");

@@ -62,7 +62,7 @@ async fn single_requests_take_few_exchanges(triggers: &str) {
         ),
         (
             "POST billing/functions/one | token: $t | idempotency-key: k$n -> 200",
-            [4, 4],
+            [3, 3],
         ),
         (
             "PATCH billing/tables/invoice/7 | token: $t | {\"paid\": true} -> 200",

@@ -143,6 +143,10 @@ impl Transaction {
         })
     }
 
+    pub(crate) fn has_records(&self) -> bool {
+        self.record_operations().next().is_some()
+    }
+
     /// Returns whether any operation uses one of the user's tables or functions.
     pub(crate) fn has_rows(&self) -> bool {
         let mut operations = self.operations.iter();

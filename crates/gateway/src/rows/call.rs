@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     model::{FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult},
-    session::statement::Parameters,
+    session::{idempotency::ResponseSql, statement::Parameters},
 };
 
 impl RowWriter<'_> {
@@ -93,9 +93,18 @@ impl RowWriter<'_> {
         let json = at_most(self.transaction.limits.max_length, &json);
         let enter = self.enter_condition(&mut parameters);
         // A function that finds nothing to do may rely on a commit that no standby has yet.
-        let statement = parameters.finish(format!(
-            "select {json} as json, fencegate.require_durable_commit() where {enter}"
-        ));
+        let mut sql = format!("select {json} as json, fencegate.require_durable_commit() where {enter}");
+        if let Some(key) = self.take_key(true) {
+            let response = ResponseSql {
+                versions: "'{null}'".into(),
+                existed: "'{false}'".into(),
+                inserted_keys: "'{null}'".into(),
+                body: "json".into(),
+            };
+            let store = key.insert(&mut parameters, response);
+            sql = format!("with result as ({sql}), stored as ({store} from result) table result");
+        }
+        let statement = parameters.finish(sql);
         let rows = match self.session.fetch(statement.into_query()).await {
             Ok(rows) => rows,
             Err(error) => return Err(failure::explain_by(self.session, "argument", conversions, error).await),

@@ -11,18 +11,14 @@ use super::{Reread, Rereads, RowWriter, classify, failure::malformed_result, set
 use crate::{
     model::{RowKey, StoreError, Version, WriteResult},
     session::{
-        idempotency::{RequestKey, ResponseSql, join_bodies, send_body},
-        statement::{Parameters, literal},
+        idempotency::{ResponseSql, join_bodies, send_body},
+        statement::literal,
     },
 };
 
 impl RowWriter<'_> {
-    /// Commits, if a transaction is open, and updates the results. The transaction must have claimed the key.
-    pub(crate) async fn commit(
-        mut self,
-        key: Option<&RequestKey<'_>>,
-        written: &mut [WriteResult],
-    ) -> Result<(), StoreError> {
+    /// Commits, if a transaction is open, and updates the results.
+    pub(crate) async fn commit(mut self, written: &mut [WriteResult]) -> Result<(), StoreError> {
         if !self.session.is_in_transaction() {
             return Ok(());
         }
@@ -42,7 +38,7 @@ impl RowWriter<'_> {
                 .await
                 .map_err(classify)?;
         }
-        let last = self.last_statement(key, written).await?;
+        let last = self.last_statement(written).await?;
         // A failed commit would take the savepoints along, with which a bulk write finds the rejected row.
         let deferred = match &self.written_bulk {
             Some(bulk) => set_immediate(bulk.deferrable_constraints()),
@@ -108,19 +104,17 @@ impl RowWriter<'_> {
     }
 
     /// Returns the last statement before the commit, if one is needed. It stores the response under the
-    /// idempotency key, and selects the versions and the body of the rows that are read again.
-    async fn last_statement(
-        &mut self,
-        key: Option<&RequestKey<'_>>,
-        written: &[WriteResult],
-    ) -> Result<Option<String>, sqlx::Error> {
-        if key.is_none() && self.rereads.is_empty() {
-            return Ok(None);
-        }
+    /// idempotency key, and selects the versions and the body of the rows that are read again. It is planned
+    /// for each request, so functions do most of its work.
+    ///
+    /// ```sql
+    /// select fencegate.store_answer('9f86...', '60e2...',
+    ///            array[(select fencegate.version_of(t.*) from invoice t where t.id = '7')], ...), null::text
+    /// ```
+    async fn last_statement(&mut self, written: &[WriteResult]) -> Result<Option<String>, sqlx::Error> {
         let (versions, reread_body) = reread_results(self.rereads.values(), written);
-        let reread = format!("select {versions} as versions, {reread_body} as body");
-        let Some(key) = key else {
-            return Ok(Some(reread));
+        let Some(key) = self.key else {
+            return Ok((!self.rereads.is_empty()).then(|| format!("select {versions}, {reread_body}")));
         };
         let body = match join_bodies(written).as_deref() {
             Some(body) if self.transaction.has_result() => Box::pin(send_body(self.session, body)).await?,
@@ -136,14 +130,13 @@ impl RowWriter<'_> {
             inserted_keys: format!("array[{}]", keys.join(", ")),
             body,
         };
-        if self.rereads.is_empty() {
-            return Ok(Some(key.insert(&mut Parameters::literals(), answer)));
+        if !self.transaction.returns_rows {
+            return Ok(Some(format!("select {}, null::text", key.store_call(answer))));
         }
-        answer.versions = "(select versions from reread)".into();
-        answer.body = format!("coalesce((select body from reread), {})", answer.body);
-        let insert = key.insert(&mut Parameters::literals(), answer);
+        answer.body = format!("coalesce(reread.body, {})", answer.body);
+        let store = key.store_call(answer);
         Ok(Some(format!(
-            "with reread as ({reread}), stored as ({insert}) table reread"
+            "select {store}, body from (select {reread_body} as body offset 0) reread"
         )))
     }
 }

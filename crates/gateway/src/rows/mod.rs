@@ -70,7 +70,10 @@ pub(crate) struct RowWriter<'a> {
     optional_rereads: Rereads<'a>,
     /// Kept to find the row that a deferred constraint rejects.
     written_bulk: Option<Bulk<'a>>,
-    statement_key: Option<&'a RequestKey<'a>>,
+    /// The idempotency key, unless an operation's statement stores it.
+    key: Option<&'a RequestKey<'a>>,
+    /// The key that the statement which enters the fences has to claim first.
+    unclaimed_key: Option<&'a RequestKey<'a>>,
 }
 
 /// The reread for the last write of each row, keyed by table and row key.
@@ -91,29 +94,34 @@ struct Reread<'a> {
 }
 
 impl<'a> RowWriter<'a> {
+    /// The transaction has entered its fences if it has records. `has_claimed` says whether it has claimed
+    /// its key.
     pub(crate) fn new(
         session: &'a mut RequestSession,
         definitions: &'a Definitions,
         transaction: &'a Transaction,
-        has_entered: bool,
+        key: Option<&'a RequestKey<'a>>,
+        has_claimed: bool,
     ) -> Self {
         Self {
             session,
             definitions,
             transaction,
-            has_entered,
+            has_entered: transaction.has_records(),
             has_side_effects: has_side_effects(definitions, &transaction.operations),
             rereads: BTreeMap::new(),
             optional_rereads: BTreeMap::new(),
             written_bulk: None,
-            statement_key: None,
+            key,
+            unclaimed_key: key.filter(|_| !has_claimed),
         }
     }
 
-    /// Makes the statement that writes the request's only row also claim this idempotency key, and store the
-    /// response.
-    pub(crate) fn store_key_in_statement(&mut self, key: Option<&'a RequestKey<'a>>) {
-        self.statement_key = key;
+    /// Takes the idempotency key, if the request's only operation can store the response in its own
+    /// statement. That requires that the statement has the final result.
+    fn take_key(&mut self, has_final_result: bool) -> Option<&'a RequestKey<'a>> {
+        self.key
+            .take_if(|_| has_final_result && self.transaction.operations.len() == 1)
     }
 
     /// Runs the further operations for this caller.
@@ -135,13 +143,18 @@ impl<'a> RowWriter<'a> {
         !self.is_plain() && (table.has_late_effects || self.has_side_effects)
     }
 
-    /// Returns the condition with which the next statement enters the fences, if it has to.
+    /// Returns the condition with which the next statement enters the fences, if it has to. Both a refused
+    /// token and a used key raise an error.
     fn enter_condition(&mut self, parameters: &mut Parameters) -> String {
         if self.has_entered {
             return "true".into();
         }
         self.has_entered = self.session.is_in_transaction();
-        enter_fences(parameters, self.transaction)
+        let enter = enter_fences(parameters, self.transaction);
+        match self.unclaimed_key {
+            Some(key) => format!("case when {} then {enter} end", key.claim(parameters)),
+            None => enter,
+        }
     }
 
     /// Enters the fences of the open transaction in a statement of its own.

@@ -2,8 +2,8 @@
 //!
 //! One statement enters the fence, writes the row, and checks the result. It raises an error if a check
 //! fails, so it can run in autocommit. Therefore no check that can fail may come after it. A put of a new
-//! row needs a second statement, and Citus or a generated fence column can need more. If the statement is the
-//! whole request, it also claims the idempotency key, and stores the response.
+//! row needs a second statement, and Citus or a generated fence column can need more. The statement also claims
+//! the idempotency key. If its result is that of the whole request, it stores the response, too.
 //!
 //! If the table is partitioned by a date or a time in its key, a request for one row locks all partitions, as
 //! a prepared statement can with any key. A thousand partitions need a higher `max_locks_per_transaction`.
@@ -21,7 +21,10 @@ use super::{
 };
 use crate::{
     model::{Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Violation, WriteResult},
-    session::statement::{RequestRejection, Statement, all_of},
+    session::{
+        idempotency::RequestKey,
+        statement::{RequestRejection, Statement, all_of},
+    },
 };
 
 impl<'a> RowWriter<'a> {
@@ -44,17 +47,19 @@ impl<'a> RowWriter<'a> {
         if let Err(error) = self.check_generated_fence(&inputs).await {
             return Err(Box::pin(self.explain_row(&request, error)).await);
         }
+        let is_deleted = matches!(change, RowChange::Delete(_));
+        let has_final_result = is_deleted || !self.needs_reread(scope.table);
+        let key = self.take_key(has_final_result && !scope.table.has_citus);
         let changed = match change {
             RowChange::Insert(_) => None,
-            _ => self.change(&request, *condition).await?,
+            _ => self.change(&request, *condition, key).await?,
         };
         let existed = changed.is_some();
         let returned = match changed {
             Some(written) => written,
-            None if matches!(change, RowChange::Delete(_)) => return Ok(WriteResult::new(None, false)),
-            None => Box::pin(self.insert(&request)).await?,
+            None if is_deleted => return Ok(WriteResult::new(None, false)),
+            None => Box::pin(self.insert(&request, key)).await?,
         };
-        let is_deleted = matches!(change, RowChange::Delete(_));
         if let Some(key) = returned.key.as_ref().filter(|_| self.needs_reread(scope.table)) {
             let row = (scope.table.identifier.as_str(), key.clone());
             let reread = (!is_deleted)
@@ -79,16 +84,17 @@ impl<'a> RowWriter<'a> {
         &mut self,
         request: &RowRequest<'a>,
         condition: Condition,
+        key: Option<&RequestKey<'_>>,
     ) -> Result<Option<ReturnedRow>, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         if !request.scope.table.has_citus {
             let write = request.change(&mut sql, condition);
-            return self.execute(request, sql, write).await;
+            return self.execute(request, sql, write, key).await;
         }
         // Citus allows no version in the `where` of a write, and runs a subquery even if its result is not
         // needed. So the row is locked and checked first, in the open transaction.
         let lock = request.lock(&mut sql, without_row(request.change, condition));
-        let Some(current) = Box::pin(self.execute(request, sql, lock)).await? else {
+        let Some(current) = Box::pin(self.execute(request, sql, lock, None)).await? else {
             return Ok(None);
         };
         let current = Some(current.version);
@@ -100,13 +106,17 @@ impl<'a> RowWriter<'a> {
             otherwise: RequestRejection::Skipped.raise(""),
             ..request.change(&mut sql, Condition::Always)
         };
-        Box::pin(self.execute(request, sql, write)).await
+        Box::pin(self.execute(request, sql, write, None)).await
     }
 
-    async fn insert(&mut self, request: &RowRequest<'a>) -> Result<ReturnedRow, StoreError> {
+    async fn insert(
+        &mut self,
+        request: &RowRequest<'a>,
+        key: Option<&RequestKey<'_>>,
+    ) -> Result<ReturnedRow, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         let write = request.insert(&mut sql);
-        self.execute(request, sql, write)
+        self.execute(request, sql, write, key)
             .await
             .map_err(|error| match error {
                 StoreError::Row(RowError::Constraint(violation))
@@ -125,8 +135,9 @@ impl<'a> RowWriter<'a> {
         request: &RowRequest<'a>,
         sql: StatementBuilder<'a>,
         write: WriteParts,
+        key: Option<&RequestKey<'_>>,
     ) -> Result<Option<ReturnedRow>, StoreError> {
-        let statement = self.statement(request, sql, write);
+        let statement = self.statement(request, sql, write, key);
         match self.session.write(statement.into_query()).await {
             Ok(rows) => rows
                 .first()
@@ -166,6 +177,7 @@ impl<'a> RowWriter<'a> {
         request: &RowRequest<'a>,
         mut sql: StatementBuilder<'a>,
         write: WriteParts,
+        key: Option<&RequestKey<'_>>,
     ) -> Statement {
         let WriteParts {
             statement,
@@ -184,7 +196,7 @@ impl<'a> RowWriter<'a> {
             after_write,
         } = self.definition_checks(request.scope.table);
         let checks = all_of([sql.require_own()].iter().chain(&checks).chain([after_write]));
-        let key = if is_insert || self.needs_reread(request.scope.table) {
+        let key_texts = if is_insert || self.needs_reread(request.scope.table) {
             format!(", {}", request.scope.table.sql.key_texts)
         } else {
             String::new()
@@ -198,18 +210,18 @@ impl<'a> RowWriter<'a> {
             self.enter_condition(&mut sql.parameters),
             sql.require_cached_types(),
         );
-        let conditions = format_args!("{enter} and {types} and {before_write} and {respelled}");
+        let conditions =
+            format_args!("case when {enter} then {types} and {before_write} and {respelled} end");
         let texts = format_args!(
-            "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end
+            "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key_texts}] end
                          from written t),
                       case when not ({after_write} and {otherwise}) then array[]::text[] end)"
         );
-        let Some(key) = self.statement_key else {
+        let Some(key) = key else {
             return sql.finish(format_args!(
                 "with written as ({statement}) select {texts} where {conditions}"
             ));
         };
-        let claim = key.claim(&mut sql.parameters);
         let existed = format!("texts is not null and not {is_insert}");
         let response = returned_row::response(&mut sql.parameters, request, &existed);
         // A put that has found no row goes on to insert one.
@@ -217,7 +229,7 @@ impl<'a> RowWriter<'a> {
         let store = key.insert(&mut sql.parameters, response);
         sql.finish(format_args!(
             "with written as ({statement}),
-                  returned (texts) as (select {texts} where case when {claim} then {conditions} end),
+                  returned (texts) as (select {texts} where {conditions}),
                   stored as ({store} from returned where texts is not null or {is_delete})
              table returned"
         ))
@@ -245,7 +257,7 @@ impl<'a> RowWriter<'a> {
                 .filter(|_| scope.table.has_row_security)
                 .cloned(),
             deferrable_triggers: &scope.table.deferrable_triggers,
-            version: select(ROW_VERSION),
+            version: select("fencegate.version_of(t.*)"),
             json: self.transaction.returns_rows.then(json),
         })
     }

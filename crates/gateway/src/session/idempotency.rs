@@ -1,7 +1,7 @@
 //! Idempotency keys, in the transaction of their write.
 //!
 //! A request claims its key before any of the user's SQL runs, and inserts it with its answer at the end. If
-//! the write is a single statement, both steps are part of it. A retry fails at the claim, and only a request
+//! the request has one operation, both steps are usually part of its statement. A retry fails at the claim, and only a request
 //! that has failed looks for a stored answer.
 //!
 //! Because of that failure, each replay leaves a harmless error in the Postgres log.
@@ -83,6 +83,22 @@ impl<'a> RequestKey<'a> {
                     (scope, fingerprint, versions, existed, inserted_keys, body, expires_at)
              select {scope}, {fingerprint}, {versions}, {existed}, {inserted_keys}, {body},
                     pg_catalog.clock_timestamp() + pg_catalog.make_interval(secs => {seconds})"
+        )
+    }
+
+    /// Like [`Self::insert`], for a statement that is not prepared. The call returns the versions.
+    pub(crate) fn store_call(&self, answer: ResponseSql) -> String {
+        let ResponseSql {
+            versions,
+            existed,
+            inserted_keys,
+            body,
+        } = answer;
+        let (scope, fingerprint) = (self.scope_in_hex(), hex::encode(self.fingerprint));
+        let seconds = self.key.ttl.as_secs_f64();
+        format!(
+            "fencegate.store_answer('{scope}', '{fingerprint}', {versions}, {existed}, {inserted_keys}, {body}, \
+             '{seconds}')"
         )
     }
 

@@ -61,6 +61,8 @@ pub(crate) struct RequestSession {
     time_settings: Option<TimeSettings>,
     /// Whether a direct session has all settings.
     is_set_up: bool,
+    /// Whether a direct session has stored its settings for the reset. A reset keeps them.
+    is_saved: bool,
     state: TransactionState,
     failure: Option<ConnectionFailure>,
     lists: PreparedLists,
@@ -108,6 +110,7 @@ impl RequestSession {
             is_pooled,
             time_settings: None,
             is_set_up: false,
+            is_saved: false,
             state: TransactionState::Idle,
             failure: None,
             lists: PreparedLists::default(),
@@ -174,6 +177,7 @@ impl RequestSession {
         if self.time_settings.as_ref() != Some(settings) {
             self.time_settings = Some(settings.clone());
             self.is_set_up = false;
+            self.is_saved = false;
         }
     }
 
@@ -220,7 +224,7 @@ impl RequestSession {
             self.has_rolled_back = true;
         }
         statements.push(begin.to_owned());
-        if self.caller.is_some() {
+        if self.caller.is_some() && !self.is_saved {
             statements.push(session_reset::save(self.is_pooled));
         }
         if self.is_pooled {
@@ -318,7 +322,7 @@ impl RequestSession {
         let sent = database::send_and_clean_up(self.session.connection(), last_statements, reset.as_deref());
         let (outcome, is_clean) = Box::pin(sent).await;
         if matches!(outcome, CommitOutcome::Committed(_)) {
-            self.caller = None;
+            self.is_saved |= self.caller.take().is_some() && !self.is_pooled;
             if !is_clean {
                 self.failure = Some(ConnectionFailure::NotReset);
             }

@@ -139,12 +139,14 @@ impl<'a> PendingTransaction<'a> {
     async fn execute(&mut self, session: &mut RequestSession) -> Result<TransactionOutcome, StoreError> {
         let transaction = self.transaction;
         let mut bulk = self.bulk.take();
-        let has_records = transaction.record_operations().next().is_some();
-        let is_single_statement = self.is_single_statement();
-        if is_single_statement {
+        let has_records = transaction.has_records();
+        // Otherwise the statement of the first operation claims the key, and is prepared. A bulk write must
+        // claim it before its savepoints.
+        let claims_at_begin = has_records || bulk.is_some() || !transaction.has_rows();
+        if self.is_single_statement() {
             session.begin_if_needed().await?;
         } else {
-            Box::pin(self.begin(session)).await?;
+            Box::pin(self.begin(session, self.key.filter(|_| claims_at_begin))).await?;
         }
         let mut written = Vec::new();
         if has_records {
@@ -153,11 +155,7 @@ impl<'a> PendingTransaction<'a> {
                 session.control(records::RESET_SETTINGS).await?;
             }
         }
-        let mut rows = RowWriter::new(session, self.definitions, transaction, has_records);
-        let mut key = self.key;
-        if is_single_statement {
-            rows.store_key_in_statement(key.take());
-        }
+        let mut rows = RowWriter::new(session, self.definitions, transaction, self.key, claims_at_begin);
         for (index, operation) in transaction.operations.iter().enumerate() {
             if let Some(caller) = self.caller_of(operation) {
                 rows.switch_caller(&caller).await?;
@@ -178,7 +176,7 @@ impl<'a> PendingTransaction<'a> {
                     .map_err(|error| transaction.failed(index, error))?;
             }
         }
-        rows.commit(key, &mut written).await?;
+        rows.commit(&mut written).await?;
         Ok(TransactionOutcome {
             written,
             is_replayed: false,
@@ -211,8 +209,12 @@ impl<'a> PendingTransaction<'a> {
         matches!(operations, [Operation::Row(_)]) && self.is_plain && !self.definitions.has_citus()
     }
 
-    /// Begins a transaction, and claims the key in the same round trip.
-    async fn begin(&self, session: &mut RequestSession) -> Result<(), StoreError> {
+    /// Begins a transaction, and claims this key in the same round trip.
+    async fn begin(
+        &self,
+        session: &mut RequestSession,
+        key: Option<&RequestKey<'_>>,
+    ) -> Result<(), StoreError> {
         // The user's tables and functions get the role's default isolation level. Records are protected by
         // row locks, so read committed is enough for them.
         let begin = if self.transaction.has_rows() {
@@ -220,23 +222,14 @@ impl<'a> PendingTransaction<'a> {
         } else {
             "begin isolation level read committed"
         };
-        let claim = self
-            .key
-            .map(|key| format!("select {}", key.claim(&mut Parameters::literals())));
+        let claim = key.map(|key| format!("select {}", key.claim(&mut Parameters::literals())));
         let mut statements = Vec::from_iter(claim.as_deref());
-        if self.transaction.record_operations().next().is_some() {
+        if self.transaction.has_records() {
             statements.push(records::SETTINGS);
         }
         if let [Operation::Bulk(_)] = self.transaction.operations[..] {
             statements.extend(rows::BEGIN_BULK);
         }
-        let begun = session.begin(begin, &statements).await;
-        begun.map_err(|error| match classify_own(error) {
-            // The claim has a short lock timeout, which a schema upgrade can exceed. Report a conflict, so
-            // that the store retries. Before that retry, the lookup of a stored response waits until the
-            // table is unlocked.
-            StoreError::Locked => DatabaseError::Conflict("the idempotency key was locked".into()).into(),
-            error => error,
-        })
+        session.begin(begin, &statements).await.map_err(classify_own)
     }
 }
