@@ -123,3 +123,19 @@ async fn failure_of_only_that_login_names_the_flags() {
     );
     assert_local_times(&url, " --time-zone Asia/Tokyo --date-style DMY", IN_TOKYO).await;
 }
+
+/// That is the zone of Debian's and Docker's servers. The slow path calls the function that this test breaks.
+#[tokio::test]
+async fn rows_need_no_switch_of_the_zone_in_etc_utc() {
+    let create = "alter database postgres set timezone = 'Etc/UTC';
+                  create table visit (id int primary key, at timestamptz);
+                  create or replace function fencegate.row_json(value anyelement) returns text
+                      language plpgsql stable as $$ begin raise 'the slow path'; end $$";
+    let served = super::ServedTables::start(&[create], &["visit:fence=billing"]).await;
+    let requests = r#"
+        PUT billing/tables/visit/1 | token: $t | {"at": "2026-07-01T12:00+02:00"} -> 201
+        GET billing/tables/visit/1 -> 200 | {"at": "2026-07-01T10:00:00+00:00"}
+        GET billing/tables/visit -> 200 | [{"at": "2026-07-01T10:00:00+00:00"}]
+    "#;
+    served.as_holder(requests).await;
+}

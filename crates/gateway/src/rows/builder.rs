@@ -14,10 +14,18 @@ use crate::{
     session::statement::{Parameters, RequestRejection, Statement, all_of, constant},
 };
 
+macro_rules! is_in_utc {
+    () => {
+        "current_setting('timezone') = any ('{UTC,Etc/UTC,GMT,Etc/GMT}')"
+    };
+}
+
 macro_rules! has_json_settings {
     () => {
-        "current_setting('timezone') = 'UTC' and current_setting('datestyle') ^@ 'ISO'
-         and current_setting('extra_float_digits')::int > 0"
+        concat!(
+            is_in_utc!(),
+            " and current_setting('datestyle') ^@ 'ISO' and current_setting('extra_float_digits')::int > 0"
+        )
     };
 }
 
@@ -30,6 +38,9 @@ macro_rules! row_json {
         )
     };
 }
+
+/// The condition that the session's time zone is UTC, under one of its usual names.
+pub(super) const IS_IN_UTC: &str = is_in_utc!();
 
 /// The condition that the session already has the settings to which the functions in `sql/rows` switch. If
 /// so, a statement can skip those functions, whose switch costs more than their work. Each statement must

@@ -12,7 +12,7 @@ use super::in_row;
 use crate::{
     model::{BulkRows, StoreError},
     rows::{
-        builder::{ColumnValue, Scope, StatementBuilder},
+        builder::{ColumnValue, IS_IN_UTC, Scope, StatementBuilder},
         generated_fence::FenceInputs,
     },
 };
@@ -143,9 +143,7 @@ impl<'a> RowSource<'a> {
             // Switching the time zone for each value would take longer than writing the row.
             if table.types.has_time_zone(table.columns[name].type_oid) {
                 let base = &sql.base_type(name).name;
-                value = format!(
-                    "case when current_setting('timezone') = 'UTC' then {text}::{base} else {value} end"
-                );
+                value = format!("case when {IS_IN_UTC} then {text}::{base} else {value} end");
             }
             results += &format!(", {value} as c{number}");
         }
