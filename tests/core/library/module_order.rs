@@ -1,4 +1,4 @@
-//! The modules of the crate import downwards only, in the order of the table in ARCHITECTURE.md.
+//! The modules of each crate import downwards only, in the order of its table in ARCHITECTURE.md.
 
 use std::{
     collections::BTreeSet,
@@ -12,14 +12,14 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The modules in the order of the table: each one may import those before it.
-fn modules() -> Vec<String> {
+/// The modules in the order of a crate's table: each one may import those before it.
+fn modules(title: &str) -> Vec<String> {
     let page = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let (_, rest) = page
-        .split_once("\n## Modules\n")
-        .expect("a chapter about modules");
-    let chapter = rest.lines().take_while(|line| !line.starts_with("## "));
-    let rows = chapter.filter(|line| line.starts_with("| `"));
+        .split_once(&format!("\n| the {title}'s module |"))
+        .expect("a table of modules");
+    let table = rest.lines().take_while(|line| !line.is_empty());
+    let rows = table.filter(|line| line.starts_with("| `"));
     let name = Regex::new("`([a-z_]+)/?`").unwrap();
     rows.flat_map(|row| {
         let cell = row.split('|').nth(1).unwrap().to_owned();
@@ -78,11 +78,17 @@ fn first_name(path: &str) -> Option<String> {
 
 #[test]
 fn modules_import_downwards_only() {
-    let modules = modules();
+    assert_layers("library", &root().join("src"));
+    assert_layers("gateway", &root().join("crates/gateway/src"));
+    assert_layers("CLI", &root().join("crates/cli/src"));
+}
+
+fn assert_layers(title: &str, sources: &Path) {
+    let modules = modules(title);
     let place = |module: &str| modules.iter().position(|known| known == module);
     let mut wrong = Vec::new();
-    for file in rust_files(&root().join("src")) {
-        let path = file.strip_prefix(root().join("src")).unwrap();
+    for file in rust_files(sources) {
+        let path = file.strip_prefix(sources).unwrap();
         let module = path
             .components()
             .next()
@@ -92,7 +98,7 @@ fn modules_import_downwards_only() {
             .unwrap()
             .trim_end_matches(".rs")
             .to_owned();
-        if ["lib", "internal"].contains(&module.as_str()) {
+        if ["lib", "main", "internal"].contains(&module.as_str()) {
             continue;
         }
         let Some(from) = place(&module) else {
@@ -108,7 +114,7 @@ fn modules_import_downwards_only() {
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "{title}: {}", wrong.join("\n"));
 }
 
 #[test]
