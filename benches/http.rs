@@ -95,6 +95,13 @@ impl GatewayWrites {
         written as f64 / started.elapsed().as_secs_f64()
     }
 
+    /// Returns the writes a second if all connections write the same record.
+    pub fn hot_rate(&self, connections: usize, seconds: u64) -> f64 {
+        let target = self.targets.with_file_name("hot");
+        std::fs::write(&target, format!("/v1/fences/http-0/records/0 {}\n", self.token)).unwrap();
+        wrk(&self.url, &target, &["PUT", RECORD_VALUE], connections, seconds)
+    }
+
     /// Returns the writes of records a second.
     pub fn rate(&self, connections: usize, seconds: u64) -> f64 {
         wrk(

@@ -32,6 +32,8 @@ enum Load {
     GoMutexes(usize, usize),
     /// Number of connections.
     HttpWrites(usize),
+    /// Number of connections, which all write the same record.
+    HotWrites(usize),
     /// A call of a client, and the number of connections.
     HttpRows(Call, usize),
     /// The same work in SQL.
@@ -195,6 +197,12 @@ const COMPARISONS: &[Comparison] = &[
         BEST_UPDATES,
     ),
     row(
+        "fenced HTTP writes of one record, 64 connections",
+        Load::HotWrites(64),
+        "`update` in Postgres, 16 or 64 clients",
+        BEST_UPDATES,
+    ),
+    row(
         "fenced HTTP writes, 10,000 in each request",
         Load::BulkWrites,
         "`update` in Postgres, 16 or 64 clients",
@@ -211,6 +219,33 @@ const COMPARISONS: &[Comparison] = &[
         Load::HttpRows(Call::Patch, 64),
         "the same SQL, 16 or 64 clients",
         &[Load::SqlRows(Call::Patch, 16), Load::SqlRows(Call::Patch, 64)],
+    ),
+    row(
+        "rows over HTTP: `patch` beside a cascade, 64 connections",
+        Load::HttpRows(Call::CascadePatch, 64),
+        "the same SQL, 16 or 64 clients",
+        &[
+            Load::SqlRows(Call::CascadePatch, 16),
+            Load::SqlRows(Call::CascadePatch, 64),
+        ],
+    ),
+    row(
+        "rows over HTTP: `patch` with an audit trigger, 64 connections",
+        Load::HttpRows(Call::AuditedPatch, 64),
+        "the same SQL, 16 or 64 clients",
+        &[
+            Load::SqlRows(Call::AuditedPatch, 16),
+            Load::SqlRows(Call::AuditedPatch, 64),
+        ],
+    ),
+    row(
+        "rows over HTTP: `patch` with row security, 64 connections",
+        Load::HttpRows(Call::SecuredPatch, 64),
+        "the same SQL, 16 or 64 clients",
+        &[
+            Load::SqlRows(Call::SecuredPatch, 16),
+            Load::SqlRows(Call::SecuredPatch, 64),
+        ],
     ),
     row(
         "rows over HTTP: `patch`, 1 ms from Postgres, 64 connections",
@@ -256,6 +291,15 @@ const COMPARISONS: &[Comparison] = &[
         Load::HttpRows(Call::Get, 64),
         "the same SQL, 16 or 64 clients",
         &[Load::SqlRows(Call::Get, 16), Load::SqlRows(Call::Get, 64)],
+    ),
+    row(
+        "rows over HTTP: `get` with row security, 64 connections",
+        Load::HttpRows(Call::SecuredGet, 64),
+        "the same SQL, 16 or 64 clients",
+        &[
+            Load::SqlRows(Call::SecuredGet, 16),
+            Load::SqlRows(Call::SecuredGet, 64),
+        ],
     ),
     row(
         "rows over HTTP: `list` of 100, 16 connections",
@@ -346,6 +390,7 @@ impl Bench {
             Load::EtcdLeases(workers, fences) => etcd.await.0.rate(workers, fences, seconds).await,
             Load::GoMutexes(workers, locks) => etcd.await.1.rate(workers, locks, seconds),
             Load::HttpWrites(connections) => records.await.rate(connections, seconds),
+            Load::HotWrites(connections) => records.await.hot_rate(connections, seconds),
             Load::BulkWrites => records.await.bulk_rate(seconds),
             Load::HttpRows(call, connections) => payments.await.http_rate(call, connections, seconds).await,
             Load::HttpPatch(patch) => readings.await.http_rate(patch, seconds).await,

@@ -143,6 +143,8 @@ impl Pgbench {
             .full_log_segments()
             .set("shared_buffers", "128MB")
             .set("max_connections", 200)
+            // The zone of Debian's and Docker's servers.
+            .set("timezone", "Etc/UTC")
             .start()
             .await;
 

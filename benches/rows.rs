@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use sqlx::PgPool;
+use sqlx::{AssertSqlSafe, PgPool};
 use testkit::{Postgres, Process, gateway::Program};
 
 use crate::{
@@ -20,18 +20,19 @@ use crate::{
 };
 
 const CREATE_TABLES: &str = concat!(
-    "create role fencegate_gateway;",
+    "create role fencegate_gateway login;",
     include_str!("../deploy/production/tables.sql"),
-    "create table plain_payment (like payment including all)"
+    include_str!("rows.sql")
 );
-const TABLES: &str = "payment,plain_payment:fence-column=tenant";
+const TABLES: &str = "payment,plain_payment:fence-column=tenant,referred_payment,audited_payment";
 
 const ACQUIRE_FENCES: &str = "select fencegate.acquire('t' || n, '1 day') from generate_series(0, 49) n";
 
-/// Gives each of the 50 tenants the references 1000 to 2999. Half of the amounts are zero.
+/// Gives each of the 50 tenants the references 1000 to 2999. Half of the amounts are zero. The name of
+/// another table can replace `payment`.
 const FILL_TABLES: &str = "
 select fencegate.lift_protection('payment');
-truncate payment, plain_payment;
+truncate payment, plain_payment, audit cascade;
 insert into payment select 't' || t, n, n % 2 from generate_series(0, 49) t, generate_series(1000, 2999) n;
 insert into plain_payment table payment;
 analyze payment, plain_payment";
@@ -53,6 +54,12 @@ pub enum Call {
     Patch,
     /// With 1 ms more for each round trip to Postgres.
     DistantPatch,
+    /// A foreign key with cascades refers to the table.
+    CascadePatch,
+    AuditedPatch,
+    /// The table has row security. The SQL sets its tenant in a transaction.
+    SecuredPatch,
+    SecuredGet,
     /// Replaces a row.
     Put,
     Insert,
@@ -63,14 +70,28 @@ pub enum Call {
 }
 
 impl Call {
+    /// Returns the protected table. Its twin's name begins with `plain_`.
+    fn table(self) -> &'static str {
+        match self {
+            Self::CascadePatch => "referred_payment",
+            Self::AuditedPatch => "audited_payment",
+            Self::SecuredPatch | Self::SecuredGet => "secured_payment",
+            _ => "payment",
+        }
+    }
+
+    fn has_row_security(self) -> bool {
+        matches!(self, Self::SecuredPatch | Self::SecuredGet)
+    }
+
     fn path(self, tenant: usize, reference: u32) -> String {
         let key = format!("t{tenant}/{reference}");
         let rest = match self {
             Self::BarePatch => format!("plain_payment/{key}"),
-            Self::Patch | Self::DistantPatch | Self::Put | Self::Get => format!("payment/{key}"),
             Self::Insert | Self::InsertMany => "payment".into(),
             Self::List => format!("payment?after={key}"),
             Self::FilteredList => format!("payment?amount=gt.0&after={key}"),
+            _ => format!("{}/{key}", self.table()),
         };
         format!("/v1/fences/t{tenant}/tables/{rest}")
     }
@@ -88,19 +109,23 @@ impl Call {
                   order by reference limit 100) p"
             )
         };
-        match self {
-            Self::BarePatch | Self::Patch | Self::DistantPatch | Self::Put => {
-                format!("update plain_payment set amount = 17 where {is_row}")
-            }
+        let table = self.table();
+        let statement = match self {
             Self::Insert => "insert into plain_payment values ('t' || :t, :unique || '-0', 17)".into(),
             Self::InsertMany => format!(
                 "insert into plain_payment select 't' || :t, :unique || reference, amount
                    from json_populate_recordset(null::plain_payment, '[{}]')",
                 new_rows("", 1000)
             ),
-            Self::Get => format!("select to_json(p) from plain_payment p where {is_row}"),
+            Self::Get | Self::SecuredGet => format!("select to_json(p) from plain_{table} p where {is_row}"),
             Self::List => list(""),
             Self::FilteredList => list("and amount > 0"),
+            _ => format!("update plain_{table} set amount = 17 where {is_row}"),
+        };
+        if self.has_row_security() {
+            format!("begin;\nselect set_config('app.tenant', 't' || :t, true);\n{statement};\ncommit")
+        } else {
+            statement
         }
     }
 }
@@ -120,10 +145,14 @@ struct Route {
 }
 
 impl Route {
-    async fn start(port: u16) -> Self {
-        let store = format!("postgres://postgres@127.0.0.1:{port}/postgres");
+    async fn start(port: u16, role: &str, tables: &str) -> Self {
+        let store = format!("postgres://{role}@127.0.0.1:{port}/postgres");
         let program = Program::new();
-        let (process, gateway) = serve(&program, &["--store", &store, "--table", TABLES]).await;
+        let (process, gateway) = serve(
+            &program,
+            &["--store", &store, "--table", tables, "--fence-setting=app.tenant"],
+        )
+        .await;
         Self {
             store,
             gateway,
@@ -138,6 +167,7 @@ pub struct Payments {
     tokens: Vec<String>,
     near: Route,
     distant: Route,
+    secured: Route,
 }
 
 impl Payments {
@@ -146,17 +176,29 @@ impl Payments {
         sqlx::raw_sql(CREATE_TABLES).execute(&pool).await.unwrap();
         Self {
             tokens: sqlx::query_scalar(ACQUIRE_FENCES).fetch_all(&pool).await.unwrap(),
-            near: Route::start(server.port()).await,
-            distant: Route::start(start_relay(server.port(), Duration::from_millis(1))).await,
+            near: Route::start(server.port(), "postgres", TABLES).await,
+            secured: Route::start(server.port(), "fencegate_gateway", "secured_payment").await,
+            distant: Route::start(
+                start_relay(server.port(), Duration::from_millis(1)),
+                "postgres",
+                TABLES,
+            )
+            .await,
             pool,
         }
     }
 
     /// Undoes the writes of the last measurement, and returns the route of the next one.
     async fn prepare(&self, call: Call) -> &Route {
-        sqlx::raw_sql(FILL_TABLES).execute(&self.pool).await.unwrap();
+        let fill = FILL_TABLES.replace("payment", call.table());
+        sqlx::raw_sql(AssertSqlSafe(fill))
+            .execute(&self.pool)
+            .await
+            .unwrap();
         if call == Call::DistantPatch {
             &self.distant
+        } else if call.has_row_security() {
+            &self.secured
         } else {
             &self.near
         }
@@ -177,11 +219,15 @@ impl Payments {
         let send = |request: &[&str]| wrk(&route.gateway, &targets, request, connections, seconds);
         match call {
             Call::BarePatch => send(&["PATCH", r#"{"amount":17}"#]),
-            Call::Patch | Call::DistantPatch => send(&["PATCH", r#"{"amount":17}"#, UNIQUE]),
+            Call::Patch
+            | Call::DistantPatch
+            | Call::CascadePatch
+            | Call::AuditedPatch
+            | Call::SecuredPatch => send(&["PATCH", r#"{"amount":17}"#, UNIQUE]),
             Call::Put => send(&["PUT", r#"{"amount":17}"#, UNIQUE]),
             Call::Insert => send(&["POST", &new_rows(UNIQUE, 1), UNIQUE]),
             Call::InsertMany => send(&["POST", &format!("[{}]", new_rows(UNIQUE, 1000)), UNIQUE]),
-            Call::Get | Call::List | Call::FilteredList => send(&["GET", ""]),
+            Call::Get | Call::SecuredGet | Call::List | Call::FilteredList => send(&["GET", ""]),
         }
     }
 
