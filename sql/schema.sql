@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 134;
+    revision constant int := 135;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -370,6 +370,7 @@ as $$
         ('record_rejections', 'source,client,fence,reason,presented,current,age_ms,count,relation,key'),
         ('record_table_refusal', 'relation,code'),
         ('refusal', 'fence,hash'),
+        ('refusal_records', ''),
         ('refuse', 'reason,fence,tokens,current,relation'),
         ('refuse_fence_column', 'relation,name,is_report'),
         ('refuse_release', 'fence'),
@@ -1434,6 +1435,26 @@ $file$)
 -- This function gains a column, which `create or replace` cannot add. No client calls it.
 drop function if exists fencegate.examine_protections(oid[]);
 $file$)
+,(20270110000201, 'keep earlier refusals',
+  '521a5b903a88698421275ee65859af57fc2d46314c836f6c4a7dba78e12992f127cb84ca600a613e5940e54fdc5f24ac', $file$
+-- fencegate.record_table_refusal moves the earlier refusals from the sequence table_refusal to these.
+do $$
+declare
+    owner regrole := (select c.relowner from pg_class c where c.oid = 'fencegate.migration'::regclass);
+    name text;
+begin
+    for n in 2..8 loop
+        name := 'fencegate.table_refusal_' || n;
+        execute format('create sequence if not exists %s', name);
+        execute format('comment on sequence %s is %L', name,
+                       'An earlier write that a protected table has refused.');
+        -- As a part of a table, it is dropped with that table. Both must have the same owner.
+        execute format('alter sequence %s owner to %s', name, owner);
+        execute format('alter sequence %s owned by fencegate.migration.version', name);
+    end loop;
+end;
+$$;
+$file$)
 ,(20270110000300, 'drop unused functions',
   'f01252d75eea485397b2856a4eb0e6999c3934e2916d121d3df21e6bae01815ccf7c9bbcc2f7ee14d0bae5a9f4ccd765', $file$
 -- In 0.2.0, the body of this function depends on protection_problems. Dropping it would take the user's views
@@ -1481,7 +1502,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 134$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 135$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -2484,9 +2505,9 @@ $file$;
 
 -- sql/history/copy_table_refusal.sql
 execute $file$
--- Copies the latest refusal of a protected table, before that of another table replaces it. A gateway calls
--- this every few seconds, and `fencegate run` when its job has ended. Most calls write nothing. The refusals
--- of the latest 1,000 tables are kept.
+-- Copies the latest refusals of protected tables, before those of eight other tables replace them. A gateway
+-- calls this every few seconds, and `fencegate run` when its job has ended. Most calls write nothing. The
+-- refusals of the latest 1,000 tables are kept.
 --
 -- `run` passes its fence and the number of its token. If that lease was lost, the fence is added to each
 -- refusal of a stale token since then. That is no proof that the write was the job's.
@@ -2502,14 +2523,15 @@ begin
     if current_setting('transaction_read_only')::boolean then
         return;
     end if;
-    select * into refusal from fencegate.uncopied_refusal();
-    if found then
+    for refusal in select * from fencegate.uncopied_refusal() with ordinality order by ordinality desc loop
         insert into fencegate.copied_refusal as c (table_hash, at, reason)
         values (refusal.table_hash, refusal.at, refusal.reason)
             on conflict (table_hash) do update
            set at = excluded.at, reason = excluded.reason, copied_at = excluded.copied_at, lost_fences = '{}'
          -- Another caller may have copied this refusal meanwhile, or a later one.
          where c.at <= excluded.at and (c.at, c.reason) <> (excluded.at, excluded.reason);
+    end loop;
+    if found then
         delete from fencegate.copied_refusal
          where table_hash in (select c.table_hash from fencegate.copied_refusal c
                                order by c.at desc, c.copied_at desc offset 1000);
@@ -3019,18 +3041,63 @@ execute $file$
 --   1798761600           1                             04711815
 --   seconds since 1970   last digit of the SQLSTATE    fencegate.table_name_hash
 --
--- fencegate.copy_table_refusal keeps it from being lost with the next refusal.
+-- The token of another fence has the code 0.
+--
+-- Eight sequences have the records of the latest eight tables, newest first. The earlier records move back,
+-- and replace this table's own record, or else the oldest. fencegate.copy_table_refusal keeps them for longer.
 --
 -- The writer must get its refusal in any case, so this function ignores errors, and hardly waits for a lock.
 create or replace function fencegate.record_table_refusal(relation text, code text) returns void
     language plpgsql volatile set lock_timeout = '100ms'
 as $$
+declare
+    hash bigint;
+    sequences regclass[];
+    records bigint[];
+    replaced int;
 begin
-    perform setval('fencegate.table_refusal',
-                   floor(extract(epoch from clock_timestamp()))::bigint * 1000000000
-                   + right(code, 1)::bigint * 100000000 + fencegate.table_name_hash(relation));
+    begin
+        -- Two refusals at once could overwrite each other. The rollback that follows releases this lock.
+        perform pg_advisory_xact_lock(hashtextextended('fencegate.table_refusal', 7411));
+    exception when lock_not_available then
+        null;
+    end;
+    hash := fencegate.table_name_hash(relation);
+    select array_agg(r.sequence order by r.place), array_agg(r.record order by r.place),
+           coalesce(min(r.place) filter (where r.record % 100000000 = hash), max(r.place))
+      into sequences, records, replaced
+      from fencegate.refusal_records() r;
+    -- From the back, so that a concurrent reader misses no record.
+    for place in reverse replaced..2 loop
+        perform setval(sequences[place], records[place - 1]);
+    end loop;
+    perform setval(sequences[1], floor(extract(epoch from clock_timestamp()))::bigint * 1000000000
+                                 + right(code, 1)::bigint * 100000000 + hash);
 exception when others then
     null;
+end;
+$$;
+$file$;
+
+-- sql/history/refusal_records.sql
+execute $file$
+-- Returns the records of fencegate.record_table_refusal, newest first, each with its sequence. An unused
+-- sequence has the value 1.
+create or replace function fencegate.refusal_records()
+    returns table (place int, sequence regclass, record bigint)
+    -- A sequence has no index. If the caller disables scans, their penalty would make Postgres compile this.
+    language plpgsql stable set jit = off
+as $$
+begin
+    return query
+    select 1, tableoid::regclass, last_value from fencegate.table_refusal
+    union all select 2, tableoid, last_value from fencegate.table_refusal_2
+    union all select 3, tableoid, last_value from fencegate.table_refusal_3
+    union all select 4, tableoid, last_value from fencegate.table_refusal_4
+    union all select 5, tableoid, last_value from fencegate.table_refusal_5
+    union all select 6, tableoid, last_value from fencegate.table_refusal_6
+    union all select 7, tableoid, last_value from fencegate.table_refusal_7
+    union all select 8, tableoid, last_value from fencegate.table_refusal_8;
 end;
 $$;
 $file$;
@@ -3059,8 +3126,8 @@ $file$;
 
 -- sql/history/table_refusals.sql
 execute $file$
--- Returns the latest write that each protected table has refused, newest first. A refusal is missing if that
--- of another table has replaced it before fencegate.copy_table_refusal was called.
+-- Returns the latest write that each protected table has refused, newest first. A refusal is missing if those
+-- of eight other tables have replaced it before fencegate.copy_table_refusal was called.
 --
 -- `protected_table` is null if the table has since been renamed or dropped. `fence` is the one that guards
 -- the whole table now, and null if a column names the fence, and in optional mode. Only then can the refusal
@@ -3077,12 +3144,13 @@ begin
         with refusal as materialized (
             select *
               from (select distinct on (a.table_hash) a.*
-                      from (select c.table_hash, c.at, c.reason, c.copied_at, c.lost_fences
+                      from (select c.table_hash, c.at, c.reason, c.copied_at, c.lost_fences, 0 as place
                               from fencegate.copied_refusal c
                             union all
-                            select u.*, 'infinity', '{}' from fencegate.uncopied_refusal() u) a
+                            select u.table_hash, u.at, u.reason, 'infinity', '{}', u.ordinality
+                              from fencegate.uncopied_refusal() with ordinality u) a
                      order by a.table_hash, a.copied_at desc) latest
-             order by latest.at desc, latest.copied_at desc limit max_tables
+             order by latest.at desc, latest.copied_at desc, latest.place limit max_tables
         ), named as materialized (
             -- Two names may have the same hash.
             select t.hash, min(t.oid) as oid
@@ -3094,7 +3162,7 @@ begin
         )
         select r.at, r.reason, r.lost_fences, n.oid
           from refusal r left join named n on n.hash = r.table_hash
-         order by r.at desc, r.copied_at desc
+         order by r.at desc, r.copied_at desc, r.place
     loop
         protected_table := table_id;
         select p.fence into fence
@@ -3157,27 +3225,28 @@ end if;
 
 -- sql/history/uncopied_refusal.sql
 execute $file$
--- Decodes the record of fencegate.record_table_refusal. Returns no row if there is none, or if the table
--- fencegate.copied_refusal has it already.
+-- Decodes the records of fencegate.record_table_refusal, newest first. Leaves out those that the table
+-- fencegate.copied_refusal has already.
 create or replace function fencegate.uncopied_refusal()
     returns table (table_hash bigint, at timestamptz, reason text)
     language plpgsql stable
 as $$
-declare
-    recorded bigint;
 begin
-    select s.last_value into recorded from fencegate.table_refusal s where s.is_called;
-    table_hash := recorded % 100000000;
-    at := to_timestamp(recorded / 1000000000);
-    reason := case recorded / 100000000 % 10 when 1 then 'stale' when 2 then 'not-renewed'
-                                             when 3 then 'missing' when 6 then 'truncate' end;
-    -- A script that repairs sequences sets this one to the version of a migration, which reads as 1970.
-    if at > '2000-01-01Z' and reason is not null and not exists (
-        select from fencegate.copied_refusal c
-         where (c.table_hash, c.at, c.reason)
-               = (uncopied_refusal.table_hash, uncopied_refusal.at, uncopied_refusal.reason)) then
-        return next;
-    end if;
+    return query
+    select d.table_hash, d.at, d.reason
+      from (select r.place, r.record % 100000000, to_timestamp(r.record / 1000000000),
+                   case r.record / 100000000 % 10
+                       when 0 then 'other-fence' when 1 then 'stale' when 2 then 'not-renewed'
+                       when 3 then 'missing' when 6 then 'truncate' end,
+                   -- While the records move back, a table can have two.
+                   min(r.place) over (partition by r.record % 100000000)
+              from fencegate.refusal_records() r) d (place, table_hash, at, reason, newest_place)
+     -- A script that repairs sequences sets these to the version of a migration, which reads as 1970.
+     where d.place = d.newest_place and d.at > '2000-01-01Z' and d.reason is not null
+       and not exists (select from fencegate.copied_refusal c
+                        where c.table_hash = d.table_hash
+                          and (c.at > d.at or (c.at, c.reason) = (d.at, d.reason)))
+     order by d.place;
 end;
 $$;
 $file$;
@@ -9682,7 +9751,7 @@ begin
         advice := 'Delete the rows of the fences that you hold.';
     end case;
     if relation is not null then
-        perform fencegate.record_table_refusal(relation, code);
+        perform fencegate.record_table_refusal(relation, case when other is null then code else '0' end);
     end if;
     raise exception using errcode = code, hint = advice,
         message = coalesce('write to ' || relation || ' refused: ', '') || cause;
@@ -10350,8 +10419,11 @@ grant execute on function fencegate.troubled_leases to public;
 -- Otherwise a role that could dump the schema before this table was added would need a new grant.
 grant select on fencegate.copied_refusal to public;
 
--- pg_dump reads every sequence. The role for backups may have got its privileges before this one existed.
-grant select on sequence fencegate.table_refusal to public;
+-- pg_dump reads every sequence. The role for backups may have got its privileges before these existed.
+grant select on sequence
+    fencegate.table_refusal, fencegate.table_refusal_2, fencegate.table_refusal_3, fencegate.table_refusal_4,
+    fencegate.table_refusal_5, fencegate.table_refusal_6, fencegate.table_refusal_7, fencegate.table_refusal_8
+to public;
 $file$;
 
 -- sql/install/grants.sql

@@ -1,6 +1,6 @@
--- Copies the latest refusal of a protected table, before that of another table replaces it. A gateway calls
--- this every few seconds, and `fencegate run` when its job has ended. Most calls write nothing. The refusals
--- of the latest 1,000 tables are kept.
+-- Copies the latest refusals of protected tables, before those of eight other tables replace them. A gateway
+-- calls this every few seconds, and `fencegate run` when its job has ended. Most calls write nothing. The
+-- refusals of the latest 1,000 tables are kept.
 --
 -- `run` passes its fence and the number of its token. If that lease was lost, the fence is added to each
 -- refusal of a stale token since then. That is no proof that the write was the job's.
@@ -16,14 +16,15 @@ begin
     if current_setting('transaction_read_only')::boolean then
         return;
     end if;
-    select * into refusal from fencegate.uncopied_refusal();
-    if found then
+    for refusal in select * from fencegate.uncopied_refusal() with ordinality order by ordinality desc loop
         insert into fencegate.copied_refusal as c (table_hash, at, reason)
         values (refusal.table_hash, refusal.at, refusal.reason)
             on conflict (table_hash) do update
            set at = excluded.at, reason = excluded.reason, copied_at = excluded.copied_at, lost_fences = '{}'
          -- Another caller may have copied this refusal meanwhile, or a later one.
          where c.at <= excluded.at and (c.at, c.reason) <> (excluded.at, excluded.reason);
+    end loop;
+    if found then
         delete from fencegate.copied_refusal
          where table_hash in (select c.table_hash from fencegate.copied_refusal c
                                order by c.at desc, c.copied_at desc offset 1000);

@@ -1,5 +1,5 @@
--- Returns the latest write that each protected table has refused, newest first. A refusal is missing if that
--- of another table has replaced it before fencegate.copy_table_refusal was called.
+-- Returns the latest write that each protected table has refused, newest first. A refusal is missing if those
+-- of eight other tables have replaced it before fencegate.copy_table_refusal was called.
 --
 -- `protected_table` is null if the table has since been renamed or dropped. `fence` is the one that guards
 -- the whole table now, and null if a column names the fence, and in optional mode. Only then can the refusal
@@ -16,12 +16,13 @@ begin
         with refusal as materialized (
             select *
               from (select distinct on (a.table_hash) a.*
-                      from (select c.table_hash, c.at, c.reason, c.copied_at, c.lost_fences
+                      from (select c.table_hash, c.at, c.reason, c.copied_at, c.lost_fences, 0 as place
                               from fencegate.copied_refusal c
                             union all
-                            select u.*, 'infinity', '{}' from fencegate.uncopied_refusal() u) a
+                            select u.table_hash, u.at, u.reason, 'infinity', '{}', u.ordinality
+                              from fencegate.uncopied_refusal() with ordinality u) a
                      order by a.table_hash, a.copied_at desc) latest
-             order by latest.at desc, latest.copied_at desc limit max_tables
+             order by latest.at desc, latest.copied_at desc, latest.place limit max_tables
         ), named as materialized (
             -- Two names may have the same hash.
             select t.hash, min(t.oid) as oid
@@ -33,7 +34,7 @@ begin
         )
         select r.at, r.reason, r.lost_fences, n.oid
           from refusal r left join named n on n.hash = r.table_hash
-         order by r.at desc, r.copied_at desc
+         order by r.at desc, r.copied_at desc, r.place
     loop
         protected_table := table_id;
         select p.fence into fence

@@ -85,7 +85,7 @@ begin
         advice := 'Delete the rows of the fences that you hold.';
     end case;
     if relation is not null then
-        perform fencegate.record_table_refusal(relation, code);
+        perform fencegate.record_table_refusal(relation, case when other is null then code else '0' end);
     end if;
     raise exception using errcode = code, hint = advice,
         message = coalesce('write to ' || relation || ' refused: ', '') || cause;

@@ -43,6 +43,7 @@ async fn each_refusal_is_recorded_and_no_other_write() {
     assert_eq!(session.text(COUNT).await, "0");
 
     let late = format!("set local fencegate.token = '{stale}'; insert into shared default values");
+    let misplaced = format!("set local fencegate.token = '{current}'; insert into payment values ('7')");
     for (write, sqlstate, expected) in [
         (late.as_str(), "ZF001", "public.shared stale"),
         (
@@ -51,6 +52,7 @@ async fn each_refusal_is_recorded_and_no_other_write() {
             "public.entry_1 ledger missing",
         ),
         ("truncate payment", "ZF006", "public.payment truncate"),
+        (misplaced.as_str(), "ZF001", "public.payment other-fence"),
         (
             r#"set local quote_all_identifiers = on; delete from "Shop"."In.voice""#,
             "ZF003",
@@ -108,6 +110,29 @@ async fn each_table_keeps_its_latest_refusal() {
     assert_eq!(session.must("table fencegate.copied_refusal").await, 1000);
     assert_eq!(session.text(LATEST).await, "public.payment truncate");
     session.must("call fencegate.uninstall()").await;
+}
+
+#[tokio::test]
+async fn eight_tables_keep_their_refusals_without_a_copy() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    for n in 1..=9 {
+        let table = format!("create table t{n} (); select fencegate.protect('t{n}', 'billing')");
+        session.must(&table).await;
+    }
+    let tables = "select string_agg(right(protected_table, 1), '') from fencegate.table_refusals()";
+    // A table replaces its own record, or else the oldest one.
+    for (refused, expected) in [("12333333333", "321"), ("456782", "28765431"), ("9", "92876543")] {
+        for n in refused.chars() {
+            assert_eq!(
+                session.run(&format!("delete from t{n}")).await,
+                Err("ZF003".into())
+            );
+        }
+        assert_eq!(session.text(tables).await, expected);
+    }
+    session.must(COPY).await;
+    assert_eq!(session.text(tables).await, "92876543", "after the copy");
 }
 
 #[tokio::test]

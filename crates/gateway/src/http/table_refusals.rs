@@ -1,5 +1,5 @@
-//! Copies the latest refusal of a protected table, as long as the gateway runs. A refused transaction can
-//! record only one refusal for the whole database: see `sql/history/record_table_refusal.sql`.
+//! Copies the latest refusals of protected tables, as long as the gateway runs. Refused transactions can
+//! record those of only a few tables: see `sql/history/record_table_refusal.sql`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -34,7 +34,7 @@ async fn first_page_has_the_refusal_of_a_table_for_the_keys_that_may_see_it() {
     let browser = Browser::open(&gateway.client()).await;
     browser.sign_in(clients.key("operator")).await;
     for text in [
-        "public.invoice\nwrite refused\nThe writer’s token was stale, or of another fence",
+        "public.invoice\nwrite refused\nThe writer’s token was stale",
         "Jobs whose token has never arrived\nexport\nno token",
         "public.invoice\noptional",
         "public.ledger\nenforce",
@@ -75,7 +75,7 @@ async fn first_page_has_the_refusal_of_a_table_for_the_keys_that_may_see_it() {
 
 #[tokio::test]
 async fn each_table_has_its_refusal_in_order_of_time_and_the_job_links_to_it() {
-    const MAY_MISS_ONE: &str = "It can be missing if another one followed within seconds";
+    const TABLES_NOTE: &str = "The log of Postgres has all.";
     let backend = GatewayBackend::postgres().await;
     let mut session = Session::open(&backend.store).await;
     let tables = "create table account (); create table stock ();
@@ -114,7 +114,7 @@ async fn each_table_has_its_refusal_in_order_of_time_and_the_job_links_to_it() {
     };
     for path in ["/", "/?list=troubles"] {
         browser.visit(&client, path).await;
-        browser.shows(MAY_MISS_ONE).await;
+        browser.shows(TABLES_NOTE).await;
         assert_eq!(
             names("Refused writes").await,
             ["public.stock", "billing", "public.account"]
@@ -131,13 +131,13 @@ async fn each_table_has_its_refusal_in_order_of_time_and_the_job_links_to_it() {
     browser.shows("Refused by public.stock").await;
     let rows = names("Refused and reported writes").await;
     assert!(rows[1].starts_with("Refused by public.account"), "{rows:?}");
-    browser.shows(MAY_MISS_ONE).await;
+    browser.shows(TABLES_NOTE).await;
     browser.click("//a[text()='public.account']").await;
     browser.shows("Latest refusal at").await;
     assert_eq!(names("Refused writes").await, ["public.account"]);
     browser.enter("search", "no such name").await;
     browser.shows("No name in this list").await;
-    browser.shows(MAY_MISS_ONE).await;
+    browser.shows(TABLES_NOTE).await;
 }
 
 #[tokio::test]

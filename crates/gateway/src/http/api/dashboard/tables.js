@@ -6,7 +6,8 @@ const TABLE_MODES = {
   report: 'Accepts all writes, and reports those that it would refuse',
 };
 const TABLE_REFUSALS = {
-  stale: 'The writer’s token was stale, or of another fence',
+  stale: 'The writer’s token was stale',
+  'other-fence': 'The writer’s token belonged to another fence',
   'not-renewed': 'The writer’s lease had not been renewed since the database was restarted',
   missing: 'The writer had no token for it',
   truncate: 'A truncate would have removed the rows of every fence',
@@ -38,8 +39,7 @@ function tableRefusalsNote(overview, { limit, search }) {
   const { protected_table_count: tables = 0, table_refusals: refusals = [], jobs } = overview;
   // A search hides whether there are other tables. Only Postgres has them, and only Postgres lists jobs.
   return (tables > 0 || refusals.length > 0 || search && jobs) && note(
-    'Only the latest refusal of each protected table is kept. It can be missing if another one followed '
-    + 'within seconds, or while no gateway ran. The log of Postgres has all.',
+    'Only the latest refusal of each protected table is kept. The log of Postgres has all.',
     refusals.length === limit && ` Only the newest ${limit} were loaded, so search for an older one.`);
 }
 
