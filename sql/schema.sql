@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 135;
+    revision constant int := 136;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1502,7 +1502,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 135$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 136$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -7605,7 +7605,7 @@ $file$;
 
 -- sql/reports/status_report.sql
 execute $file$
--- Returns the lines of `fencegate status`: jobs, holders, protected tables, and the newest refused writes.
+-- Returns the lines of `fencegate status`: jobs, holders, failures, protected tables, and refused writes.
 -- With a fence, it shows only that one, also if it is free.
 create or replace function fencegate.status_report(fence text default null, max_fences int default 1000)
     returns setof text
@@ -7616,6 +7616,7 @@ declare
     titles text[] := '{FENCE,TOKEN,HELD BY,SINCE,FOR,EXPIRES IN,SCHEDULED FOR}';
     cells text[];
     has_more boolean;
+    heading text;
 begin
     return query select fencegate.jobs_report(fence, max_fences);
 
@@ -7650,14 +7651,33 @@ begin
                          '1 s') end,
                      case when f.held then fencegate.format_time(f.scheduled_for) end]
           from counted f where f.fences <= 10 or f.place = f.first order by f.place),
-           (select count(*) > max_fences from listed)
-      into cells, has_more;
-    return query select fencegate.format_section('HELD FENCES', t.titles, t.cells)
+           (select count(*) > max_fences from listed),
+           case when exists (select from listed l where (l.held or l.reserved_until > moment) is not true)
+                then 'FREE FENCE' else 'HELD FENCES' end
+      into cells, has_more, heading;
+    return query select fencegate.format_section(heading, t.titles, t.cells)
                    from fencegate.drop_empty_column(titles, cells, 7) t;
     if has_more then
         return next format('(the first %s: the view fencegate.fences has all)', max_fences);
     end if;
     return next '';
+
+    -- A job has its own line, which also tells whether it has recovered.
+    cells := array(
+        select array[fencegate.format_time(l.at), l.name, l.trouble]
+          from fencegate.troubled_leases() l
+         where (l.name = fence collate "C" or fence is null)
+           and l.name not in (select j.fence from fencegate.jobs(
+                   case when status_report.fence is null then array[''] end, array[status_report.fence]) j)
+         order by l.at desc limit 11);
+    if cardinality(cells) > 0 then
+        return query
+            select fencegate.format_section('FAILED AND LOST LEASES', '{AT,FENCE,OUTCOME}', cells[:10]);
+        if array_length(cells, 1) > 10 then
+            return next '(the newest 10)';
+        end if;
+        return next '';
+    end if;
 
     cells := array(select j.name from fencegate.jobs_without_token() j
                     where j.name = fence collate "C" or fence is null order by j.name limit max_fences);
@@ -7695,8 +7715,6 @@ begin
     if cardinality(cells) > 0 then
         return query select fencegate.format_section('LATEST WRITE REFUSED BY A TABLE', t.titles, t.cells)
                        from fencegate.drop_empty_column('{AT,TABLE,REASON,DURING A LOST LEASE OF}', cells, 4) t;
-        return next '(one for each table. A refusal can be missing if that of another table has followed it '
-                    'within seconds, or while no gateway ran)';
         return next '';
     end if;
 
@@ -7712,7 +7730,6 @@ begin
     titles := '{AT,FENCE,TOKEN,CURRENT,LATE,REASON,SOURCE,CLIENT,COUNT,KEY}';
     return query select fencegate.format_section('REFUSED AND REPORTED WRITES', t.titles, t.cells)
                    from fencegate.drop_empty_column(titles, cells, 10) t;
-    return next '(this list lacks the refusals by protected tables: the log of Postgres has all)';
 end;
 $$;
 $file$;

@@ -194,8 +194,8 @@ class Reports(unittest.TestCase):
 
     def test_status_of_one_fence(self) -> None:
         lines = self.same("status", "free").lines
-        self.assertEqual((lines[2].split()[:3], lines[-2]), (["free", "1", "(free)"], "none"))
-        self.assertIn("worker", self.same("status", "billing").lines[-2])
+        self.assertEqual((lines[2].split()[:3], lines[-1]), (["free", "1", "(free)"], "none"))
+        self.assertIn("worker", self.same("status", "billing").lines[-1])
         self.assertEqual(self.same("status", "unknown").lines[1], "none")
 
     def test_limit_of_status(self) -> None:

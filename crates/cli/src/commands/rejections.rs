@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// A protected table raises an error, which undoes all that the transaction has stored.
-pub const PROTECTED_TABLES_NOTE: &str =
+const PROTECTED_TABLES_NOTE: &str =
     "this list lacks the refusals by protected tables: the log of Postgres has all";
 
 #[derive(Args)]

@@ -1,4 +1,4 @@
-//! `fencegate status`: servers, jobs, holders and refused writes on one screen.
+//! `fencegate status`: servers, jobs, holders, failures and refused writes on one screen.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -17,7 +17,7 @@ use time::OffsetDateTime;
 
 use super::{
     history::{format_legend, format_strip, parse_time},
-    rejections::{PROTECTED_TABLES_NOTE, format_rejections},
+    rejections::format_rejections,
 };
 use crate::{
     args::{BackendArgs, values},
@@ -33,13 +33,12 @@ use crate::{
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REJECTIONS: u32 = 10;
+const MAX_TROUBLED_LEASES: usize = 10;
 /// A holder of more fences than this gets one line for all of them.
 const MAX_LINES_OF_A_HOLDER: usize = 10;
 const NO_JOB_LIST: &str = "not shown: that needs Postgres";
 const NO_TOKEN_NOTE: &str =
     "tables in optional mode may accept their stale writes: see docs/guide/unchanged-job.md";
-const TABLE_REFUSALS_NOTE: &str = "one for each table. A refusal can be missing if that of another table has \
-    followed it within seconds, or while no gateway ran";
 const GATEWAY_TABLES_NOTE: &str = "as of the gateway's last check, which it makes once a minute";
 
 /// Moves the cursor to the first line of the terminal, and clears all from there.
@@ -151,8 +150,6 @@ impl StatusReport {
         let tables = tables.map(|tables| with_lost_protections(tables, &overview.lost_protections));
         let listed_tables = tables.as_ref().map_or(0, Vec::len) as u64;
         overview.protected_table_count = overview.protected_table_count.max(listed_tables);
-        let database = overview.servers.first();
-        let is_postgres = backend.can_protect_tables() || database.is_some_and(|it| it.name == "postgres");
         let mut json = json!(overview);
         json["protected_tables"] = json!(tables);
         json["rejections"] = json!(rejections);
@@ -194,9 +191,16 @@ impl StatusReport {
                 }
                 _ => format_fences(&count_by_holder(&overview.fences)),
             };
-            text += &section("HELD FENCES", Some(fences));
+            let heading = match &overview.fences[..] {
+                [fence] if !fence.held && fence.reserved_for_ms.is_none() => "FREE FENCE",
+                _ => "HELD FENCES",
+            };
+            text += &section(heading, Some(fences));
             if has_more {
                 text += &format!("\n(the first {}: `fencegate lease list` has all)", self.limit);
+            }
+            if let Some(leases) = format_troubled_leases(&overview) {
+                text += &section("FAILED AND LOST LEASES", Some(leases));
             }
             if tables.as_ref().is_none_or(|tables| !tables.is_empty()) {
                 text += &section("PROTECTED TABLES", tables.as_deref().map(format_tables));
@@ -213,9 +217,6 @@ impl StatusReport {
             }
             let rejections = rejections.as_deref().map(format_rejections);
             text += &section("REFUSED AND REPORTED WRITES", rejections);
-            if is_postgres {
-                text += &format!("\n({PROTECTED_TABLES_NOTE})");
-            }
             text
         })
     }
@@ -309,6 +310,33 @@ fn format_jobs(jobs: &[JobInfo], total: u64) -> String {
         text += &format!("\n(the first {})", jobs.len());
     }
     text
+}
+
+/// Returns the table of the newest leases that have ended badly, if there are any. It leaves out the jobs,
+/// whose own lines also tell whether they have recovered.
+fn format_troubled_leases(overview: &Overview) -> Option<String> {
+    let is_job = |fence: &str| overview.jobs.iter().flatten().any(|job| job.fence == fence);
+    let mut rows = overview
+        .troubled_leases
+        .iter()
+        .filter(|lease| !is_job(&lease.fence))
+        .map(|lease| {
+            [
+                format_time(lease.at.as_deref()),
+                lease.fence.clone(),
+                lease.trouble.clone(),
+            ]
+        })
+        .peekable();
+    rows.peek()?;
+    let mut text = table(
+        ["AT", "FENCE", "OUTCOME"],
+        rows.by_ref().take(MAX_TROUBLED_LEASES),
+    );
+    if rows.next().is_some() {
+        text += &format!("\n(the newest {MAX_TROUBLED_LEASES})");
+    }
+    Some(text)
 }
 
 /// Formats how long a fence has been held, in the two largest units.
@@ -426,8 +454,7 @@ fn format_table_refusals(refusals: &[TableRefusalInfo]) -> String {
         ]
     };
     let headings = ["AT", "TABLE", "REASON", "DURING A LOST LEASE OF"];
-    let table = table_without_empty(headings, &headings[3..], refusals.iter().map(row));
-    format!("{table}\n({TABLE_REFUSALS_NOTE})")
+    table_without_empty(headings, &headings[3..], refusals.iter().map(row))
 }
 
 fn format_tables(tables: &[ProtectedTable]) -> String {

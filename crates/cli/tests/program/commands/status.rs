@@ -11,6 +11,10 @@ async fn holders_and_refused_writes_are_shown_by_gateway_and_database() {
     let stale = terminal.acquire("a");
     terminal.run(&format!("fencegate lease release a --token {stale}"));
     terminal.acquire("a");
+    terminal.fail(
+        77,
+        &format!("fencegate check b --token {stale} --store sqlite:gateway.db"),
+    );
     terminal.fail(77, &format!("fencegate write a k v --token {stale}"));
 
     for place in ["", "--store sqlite:gateway.db"] {
@@ -127,7 +131,6 @@ async fn gateway_and_database_show_the_same_lost_protections() {
             "\npublic.invoice billing NOT PROTECTED\n",
             "\npublic.entry_1 ledger NOT PROTECTED\n",
             "\nHELD FENCES\nnone\n",
-            "the log of Postgres has all",
         ] {
             assert!(text.contains(part), "no {part}: {text}");
         }
@@ -190,11 +193,44 @@ async fn run_keeps_the_refusal_of_each_table_and_names_its_lost_lease() {
     ] {
         let text = terminal.run(&format!("{command} | tr -s ' ' | sed 's/^20[^ ]*Z //'"));
         let expected = "\nAT TABLE REASON DURING A LOST LEASE OF\npublic.stock stale hourly\n\
-            public.account stale nightly\n(one for each table. A refusal can be missing";
+            public.account stale nightly\n";
         assert!(text.contains(expected), "{text}");
     }
     let rejections = gateway.run("fencegate rejections 2>&1");
     assert!(rejections.contains("lacks the refusals"), "{rejections}");
+}
+
+#[tokio::test]
+async fn failed_work_is_shown_and_a_free_fence_is_not_called_held() {
+    let backend = Backend::postgres().await;
+    let leases = "select fencegate.release('part:' || n, fencegate.acquire('part:' || n), failed => true)
+                    from generate_series(1, 11) n;
+        select fencegate.acquire('part:11', '1 h');
+        select fencegate.release('job', fencegate.acquire('job'), exit_code => n) from unnest('{1,0}'::int[]) n";
+    backend.session().await.must(leases).await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&backend.url);
+    let report = |fence| format!("psql -XAt $DATABASE_URL -c \"select fencegate.status_report({fence})\"");
+    let status = |command: &str| terminal.run(&format!("{command} | tr -s ' ' | sed 's/^20[^ ]*Z //'"));
+    for command in ["fencegate status", &report("")] {
+        let text = status(command);
+        for part in [
+            "\nHELD FENCES\nFENCE",
+            "\nFAILED AND LOST LEASES\nAT FENCE OUTCOME\npart:11 failed\n",
+            "\npart:2 failed\n(the newest 10)\n",
+        ] {
+            assert!(text.contains(part), "no {part}: {text}");
+        }
+        assert!(!text.contains("job failed"), "{text}");
+    }
+    for command in ["fencegate status part:1", &report("'part:1'")] {
+        let text = status(command);
+        assert!(
+            text.contains("FREE FENCE\nFENCE") && !text.contains("HELD FENCES"),
+            "{text}"
+        );
+        assert!(text.contains("OUTCOME\npart:1 failed\n\n"), "{text}");
+    }
 }
 
 #[tokio::test]
