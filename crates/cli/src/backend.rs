@@ -186,7 +186,7 @@ impl Backend {
         }
     }
 
-    /// Returns whether a token is current. Unlike [`Backend::check`], this does not record a refusal.
+    /// Returns whether a token is current, even if it needs a renewal before it may write.
     pub async fn is_current(&self, fence: &FenceName, token: &Token) -> anyhow::Result<bool> {
         match self {
             Self::Gateway(client) => Ok(client.is_current(fence, token).await?),
@@ -214,7 +214,7 @@ impl Backend {
         match self {
             Self::Gateway(client) => match client.fence(fence).await {
                 // The fence does not show a restart, but a check makes the gateway renew the lease after one.
-                // The check comes second, because the gateway stores a failed one as a refused write.
+                // The check comes second, because the gateway counts a failed one as a refused token.
                 Ok(Some(found)) if found.info.number == token.to_string() && found.info.held => {
                     let checked = client.check(fence, token).await;
                     checked.is_err_and(|error| error.is_refused() || error.is_lost())
@@ -403,7 +403,10 @@ impl Backend {
             StoreError::Operation { error, .. } => *error,
             error => error,
         });
-        let outcome = self.run_fenced_request(fence, token, written).await?;
+        let outcome = match written.await {
+            Ok(outcome) => outcome,
+            Err(error) => return Err(self.write_error(fence, token, error).await),
+        };
         Ok(outcome.written.first().and_then(|written| written.version))
     }
 
@@ -474,8 +477,7 @@ impl Backend {
         request.await.map_err(|error| self.name_database(error.into()))
     }
 
-    /// Like [`Self::run_request`], for a request with a token. Explains a refusal, and records it in the
-    /// rejection log, as a gateway would.
+    /// Like [`Self::run_request`], for a request with a token. Explains the refusal of another fence's token.
     async fn run_fenced_request<T, E: Into<anyhow::Error>>(
         &self,
         fence: &FenceName,
@@ -491,17 +493,23 @@ impl Backend {
             ExitStatus::Refused | ExitStatus::LeaseLost => self.find_misplaced(fence, token).await,
             _ => None,
         };
-        let refusal = match (error.downcast_ref(), error.downcast_ref()) {
-            (Some(Error::Refused(refusal)), _) | (_, Some(StoreError::Refused(refusal))) => Some(refusal),
-            _ => None,
-        };
-        if let (Some(refusal), Self::Servers { locks, .. }) = (refusal, self) {
-            let log = RejectionLog::new(locks.fences().clone(), RejectionSource::Guard);
-            let reason = rejection_reason(refusal, misplaced.as_ref());
-            log.record_write(refusal, reason, &crate::user_and_host(), None);
-            log.flush().await;
-        }
         Err(misplaced.map_or(error, |token| Failure::error(status, token.to_string())))
+    }
+
+    /// Explains the error of a write. Records a refusal in the rejection log, as a gateway would.
+    async fn write_error(&self, fence: &FenceName, token: &Token, error: StoreError) -> anyhow::Error {
+        let (StoreError::Refused(refusal), Self::Servers { locks, .. }) = (&error, self) else {
+            return self.name_database(error.into());
+        };
+        let misplaced = self.find_misplaced(fence, token).await;
+        let log = RejectionLog::new(locks.fences().clone(), RejectionSource::Guard);
+        let reason = rejection_reason(refusal, misplaced.as_ref());
+        log.record_write(refusal, reason, &crate::user_and_host(), None);
+        log.flush().await;
+        match misplaced {
+            Some(token) => Failure::error(ExitStatus::Refused, token.to_string()),
+            None => error.into(),
+        }
     }
 
     /// Adds the address to errors of the database.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use testkit::{
     eventually,
     eventually::CONDITION_TIMEOUT,
-    gateway::{ClientsFile, HttpClient, assert_json, number},
+    gateway::{ClientsFile, HttpClient, Program, assert_json, number},
 };
 
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
 on_every_store! {
     refused_tokens_are_listed_without_their_secrets
     only_a_token_whose_lease_can_have_ended_is_late
+    checks_and_reads_are_not_listed
     keys_are_shown_only_to_readers_of_their_fence
     many_refusals_are_stored_as_few
     pages_are_complete_while_rejections_are_stored
@@ -55,9 +56,7 @@ async fn refused_tokens_are_listed_without_their_secrets(backend: GatewayBackend
     let client = backend.client().await;
     let stale = client.acquire_for("f", backend.ttl).await;
     let current = client.acquire("f").await;
-    let requests = fenced_requests(&client, "f", &stale);
-    let refusals = requests.len();
-    for request in requests {
+    for request in fenced_requests(&client, "f", &stale) {
         request.await.problem(412, "token-stale");
     }
     // These are no refused writes.
@@ -69,7 +68,8 @@ async fn refused_tokens_are_listed_without_their_secrets(backend: GatewayBackend
     client.release("f", &stale).await.expect(204);
     let expected = json!({"fence": "f", "reason": "stale", "presented": number(&stale), "current": number(&current),
                           "source": "gateway", "client": "anonymous", "late_ms": "0..600000"});
-    for rejection in stored(&client, refusals).await {
+    // Five of the requests are writes. The others are two reads and a check.
+    for rejection in stored(&client, 5).await {
         assert_json(&rejection, &expected);
         for token in [&stale, &current] {
             let secret = token.split_once('-').unwrap().1;
@@ -87,6 +87,40 @@ async fn only_a_token_whose_lease_can_have_ended_is_late(backend: GatewayBackend
     client.release("f", &held).await.expect(204);
     client.put("f", "k", &held, "v").await.expect(412);
     assert!(stored(&client, 2).await[0]["late_ms"].is_u64());
+}
+
+async fn checks_and_reads_are_not_listed(backend: GatewayBackend) {
+    let client = backend.client().await;
+    let forged = format!("1-{}", "0".repeat(32));
+    client.check("checked", &forged).await.expect(412);
+    client.read("read", "k").token(&forged).await.expect(412);
+    client.put("written", "k", &forged, "v").await.expect(412);
+    assert_eq!(stored(&client, 1).await[0]["fence"], "written");
+}
+
+#[tokio::test]
+async fn log_line_of_a_transaction_names_its_fences() {
+    let program = Program::new();
+    let command = program.command(&["serve", "--listen=127.0.0.1:0", "--store=sqlite:store.db"]);
+    let (mut process, client) = program.serve(command).await;
+    let (a, b) = (client.acquire("a").await, client.acquire("b").await);
+    let operations = json!([{"op": "put", "fence": "a", "key": "k", "value": 1}]);
+    client
+        .transact(json!({"a": a}), operations.clone())
+        .await
+        .expect(200);
+    client.release("b", &b).await.expect(204);
+    client
+        .transact(json!({"a": a, "b": b}), operations)
+        .await
+        .expect(412);
+    process.terminate().await;
+    let log = process.log();
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains("/v1/transactions")));
+    assert!(
+        lines[0].contains(r#""fence":"a""#) && lines[1].contains(r#""fence":"a,b""#),
+        "{log}"
+    );
 }
 
 async fn keys_are_shown_only_to_readers_of_their_fence(backend: GatewayBackend) {

@@ -30,7 +30,7 @@ async fn stale_token_changes_no_row(triggers: &str) {
     assert_eq!(served.rows("invoice").await, "(7,f,current)");
     served
         .sql
-        .until("select sum(count) = 18 from fencegate.rejections where fence = 'billing'")
+        .until("select sum(count) = 14 from fencegate.rejections where fence = 'billing'")
         .await;
 }
 

@@ -168,6 +168,9 @@ async fn fences_and_rejections_are_shown(backend: GatewayBackend) {
 
     client.force_release(&a, None).await.unwrap();
     assert!(client.check(&a, lease.token()).await.unwrap_err().is_stale());
+    let options = WriteOptions::default();
+    let late = client.delete(&a, lease.token(), &key("k"), &options).await;
+    assert!(late.unwrap_err().is_stale());
     testkit::eventually(testkit::eventually::CONDITION_TIMEOUT, async || {
         let rejections: Vec<_> = client.rejections(Some(&a)).try_collect().await.unwrap();
         rejections

@@ -156,12 +156,19 @@ func (l *Lease) Lose(reason string) {
 	l.leave(Lost, l.lossError(reason))
 }
 
-// Refused ends the lease if the error is a refusal of this token, and returns the error for the application.
+// Refused is [Lease.LoseIfRefused] for the error of a write with this token. It also reports the refusal.
 func (l *Lease) Refused(token Token, err error) error {
+	if IsRefusal(err) {
+		l.database.ReportRefusal(token, ReasonOf(err))
+	}
+	return l.LoseIfRefused(err)
+}
+
+// LoseIfRefused ends the lease if the error is a refusal, and returns the error for the application.
+func (l *Lease) LoseIfRefused(err error) error {
 	if !IsRefusal(err) {
 		return err
 	}
-	l.database.ReportRefusal(token, ReasonOf(err))
 	err = fmt.Errorf("%w: %w", ErrLost, err)
 	l.mu.Lock()
 	defer l.mu.Unlock()

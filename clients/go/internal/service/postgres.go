@@ -40,7 +40,7 @@ func (s *Service) check(ctx context.Context, l *lease.Lease) error {
 			return err
 		}
 	}
-	return l.Refused(l.Tokens()[0], err)
+	return l.LoseIfRefused(err)
 }
 
 // HasOutage reports whether the database is out of reach now, or a standby.

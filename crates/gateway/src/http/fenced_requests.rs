@@ -23,6 +23,7 @@ use super::{
     Gateway,
     auth::{Principal, Right},
     extract::{BodyPermit, FencingToken},
+    refused_tokens::TokenUse,
 };
 use crate::store::{
     Change, Condition, IdempotencyKey, Operation, Resolution, RowChange, StoreError, Transaction,
@@ -124,8 +125,9 @@ impl Gateway {
         client: &Principal,
         fence: &FenceName,
         token: &FencingToken,
+        token_use: TokenUse<'_>,
     ) -> Result<Token, ApiError> {
-        let exchanged = self.resolve_token(client, fence, token).await?;
+        let exchanged = self.resolve_token(client, fence, token, token_use).await?;
         let digest = exchanged.digest();
         let fences = self.locks.fences();
         let mut checked = self.read(fences.check(fence, &digest)).await;
@@ -137,7 +139,7 @@ impl Gateway {
         }
         match checked {
             Ok(()) => Ok(exchanged),
-            Err(error) => Err(self.token_error(client, error, Some(&digest), &[]).await),
+            Err(error) => Err(self.token_error(client, error, Some(&digest), token_use).await),
         }
     }
 
@@ -154,7 +156,11 @@ impl Gateway {
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let digest = match &token {
-            Some(token) => Some(self.resolve_token(client, fence, token).await?.digest()),
+            Some(token) => Some(
+                self.resolve_token(client, fence, token, TokenUse::Read)
+                    .await?
+                    .digest(),
+            ),
             None => None,
         };
         let mut result = self.read_to_completion(read(digest)).await?;
@@ -167,7 +173,9 @@ impl Gateway {
         match result {
             Err(StoreError::Refused(refusal)) => {
                 let error = Error::Refused(refusal);
-                Err(self.token_error(client, error, digest.as_ref(), &[]).await)
+                Err(self
+                    .token_error(client, error, digest.as_ref(), TokenUse::Read)
+                    .await)
             }
             Err(StoreError::TimedOut) => Err(ApiError::timed_out("--read-timeout")),
             result => Ok(result?),
@@ -193,6 +201,7 @@ impl Gateway {
         client: &Principal,
         fence: &FenceName,
         token: &FencingToken,
+        token_use: TokenUse<'_>,
     ) -> Result<Token, ApiError> {
         if matches!(token, FencingToken::External(_)) {
             // The exchange can replace the fence's current token, so the right to read is not enough.
@@ -200,7 +209,7 @@ impl Gateway {
         }
         match self.exchange_token(client, fence, token).await {
             Ok(exchanged) => Ok(exchanged),
-            Err(error) => Err(self.token_error(client, error, None, &[]).await),
+            Err(error) => Err(self.token_error(client, error, None, token_use).await),
         }
     }
 
@@ -263,7 +272,7 @@ impl Gateway {
                 }
                 (Err(error), _) => {
                     return Err(self
-                        .token_error(client, error, None, &transaction.operations)
+                        .token_error(client, error, None, TokenUse::Write(&transaction.operations))
                         .await);
                 }
             };
@@ -290,7 +299,7 @@ impl Gateway {
                 let token = transaction.tokens.get(&refusal.fence);
                 let error = Error::Refused(refusal);
                 let refused = self
-                    .token_error(client, error, token, &transaction.operations)
+                    .token_error(client, error, token, TokenUse::Write(&transaction.operations))
                     .await;
                 renewal?;
                 return Err(exchange_error.map_or(refused, ApiError::of_lease));

@@ -25,6 +25,15 @@ use crate::store::Operation;
 /// How long a refusal waits for the lookups of others. In a crowd, most refusals go without the hint.
 const MAX_LOOKUP_WAIT: Duration = Duration::from_millis(50);
 
+/// What a client has sent its token for.
+#[derive(Clone, Copy)]
+pub(super) enum TokenUse<'a> {
+    /// A check or a fenced read. Its refusal is not stored, because operators would take it for a write.
+    Read,
+    /// These writes. The list is empty if the token is checked before the body is read.
+    Write(&'a [Operation]),
+}
+
 impl Gateway {
     /// Reports the token of a read or a write that has failed, if it was refused, and returns the error
     /// for the client. `token` is `None` if the number of an external lock could not be exchanged for one.
@@ -33,7 +42,7 @@ impl Gateway {
         client: &Principal,
         error: Error,
         token: Option<&TokenDigest>,
-        operations: &[Operation],
+        token_use: TokenUse<'_>,
     ) -> ApiError {
         let refusal = match &error {
             Error::Refused(refusal) => Refusal::clone(refusal),
@@ -50,7 +59,7 @@ impl Gateway {
             None => None,
         };
         let reason = rejection_reason(&refusal, misplaced.as_ref());
-        self.telemetry.token_refused(client, &refusal, reason, operations);
+        self.telemetry.token_refused(client, &refusal, reason, token_use);
         ApiError::of_lease(error).misplaced(misplaced)
     }
 

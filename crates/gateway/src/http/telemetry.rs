@@ -21,6 +21,7 @@ use super::{
     events::{EventKind, EventPublisher},
     fenced_requests::change_name,
     metrics::Metrics,
+    refused_tokens::TokenUse,
 };
 use crate::store::{
     BatchObserver, Function, Operation, Store, StoreError, Table, Transaction, TransactionOutcome,
@@ -134,15 +135,17 @@ impl Telemetry {
         client: &Principal,
         refusal: &Refusal,
         reason: &'static str,
-        operations: &[Operation],
+        token_use: TokenUse<'_>,
     ) {
         self.metrics.refused(refusal.reason);
-        let target = operations
-            .iter()
-            .filter(|operation| *operation.fence() == refusal.fence)
-            .find_map(write_target);
-        self.rejections
-            .record_write(refusal, reason, client.name(), target);
+        if let TokenUse::Write(operations) = token_use {
+            let target = operations
+                .iter()
+                .filter(|operation| *operation.fence() == refusal.fence)
+                .find_map(write_target);
+            self.rejections
+                .record_write(refusal, reason, client.name(), target);
+        }
         let (client, refused) = (client.clone(), refusal.clone());
         self.events.publish(EventKind::Refused, &refusal.fence, move || {
             json!({

@@ -72,7 +72,7 @@ async fn client_without_the_right_to_read_releases_its_lease() {
 }
 
 #[tokio::test]
-async fn only_a_failed_check_is_stored_as_a_refused_write() {
+async fn release_and_run_store_no_refused_write() {
     let terminal = Terminal::with_gateway(&[]).await;
     let release = format!("fencegate lease release a --token {}", terminal.acquire("a"));
     terminal.run(&release);
@@ -82,7 +82,7 @@ async fn only_a_failed_check_is_stored_as_a_refused_write() {
     // The outer run holds a fence of the same name in another database.
     terminal.run("fencegate run b --store sqlite:other.db -- fencegate run b -- true");
     // The gateway stores refusals in batches, so the earlier ones would be there when this one is.
-    terminal.fail(77, &format!("fencegate check last --token {token}"));
+    terminal.fail(77, &format!("fencegate write last k v --token {token}"));
     let refused = || json(&terminal.run("fencegate rejections --json"));
     eventually(CONDITION_TIMEOUT, async || {
         refused().to_string().contains(r#""last""#)

@@ -29,7 +29,9 @@ use utoipa::ToSchema;
 
 use super::{fences::uncached, transactions::parse_operation};
 use crate::{
-    http::{Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*},
+    http::{
+        Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*, refused_tokens::TokenUse,
+    },
     store::{Operation, RecordOperation},
 };
 
@@ -90,7 +92,9 @@ pub(super) async fn write(
         "give each line its if_match or if_none_match",
     )?;
     refuse_dry_run(&headers)?;
-    gateway.check_token(&client, &fence, &token).await?;
+    gateway
+        .check_token(&client, &fence, &token, TokenUse::Write(&[]))
+        .await?;
     let mut result = BulkWriteResult::default();
     match write_lines(&gateway, &client, &fence, &token, body, &mut result).await {
         Ok(()) => Ok(uncached(result)),
@@ -138,7 +142,11 @@ async fn write_chunk(
     result: &mut BulkWriteResult,
 ) -> Result<(), ApiError> {
     // A stream can outlast an external lock, and the database does not notice that the lock has ended.
-    let token = FencingToken::Lease(gateway.resolve_token(client, fence, token).await?);
+    let token = FencingToken::Lease(
+        gateway
+            .resolve_token(client, fence, token, TokenUse::Write(&[]))
+            .await?,
+    );
     while !lines.is_empty() {
         // Without group commit, writes run one at a time, and the last of many would time out in the queue.
         let count = if gateway.store.has_group_commit() {

@@ -19,7 +19,7 @@ use fencegate::{
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::http::{Gateway, auth::*, extract::*, openapi::*};
+use crate::http::{Gateway, auth::*, extract::*, openapi::*, refused_tokens::TokenUse};
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -192,7 +192,9 @@ pub(super) async fn check(
 ) -> Result<Response, ApiError> {
     client.require(&[Right::Read, Right::Write], &fence)?;
     query?;
-    let token = gateway.check_token(&client, &fence, &token?).await?;
+    let token = gateway
+        .check_token(&client, &fence, &token?, TokenUse::Read)
+        .await?;
     Ok(uncached(TokenCheck {
         fence: fence.as_str(),
         current: token.number().to_string(),

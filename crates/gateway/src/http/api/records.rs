@@ -20,7 +20,9 @@ use utoipa::ToSchema;
 
 use super::fences::uncached;
 use crate::{
-    http::{Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*},
+    http::{
+        Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*, refused_tokens::TokenUse,
+    },
     store::{Change, Condition, MergePatch, Operation, Record, RecordOperation, Value},
 };
 
@@ -220,7 +222,9 @@ pub(super) async fn read(
 ) -> Result<Response, ApiError> {
     // Check the token first. Otherwise an older holder could write between the read and the check.
     if let Some(token) = token {
-        gateway.check_token(&client, &fence, &token).await?;
+        gateway
+            .check_token(&client, &fence, &token, TokenUse::Read)
+            .await?;
     }
     let record = gateway.read(gateway.store.read(&fence, &key)).await?;
     let Some(Record {
@@ -276,7 +280,9 @@ pub(super) async fn list(
 ) -> Result<Response, ApiError> {
     let limit = query.limit()?;
     if let Some(token) = token {
-        gateway.check_token(&client, &fence, &token).await?;
+        gateway
+            .check_token(&client, &fence, &token, TokenUse::Read)
+            .await?;
     }
     // Read one more than the limit, to know whether there is a next page.
     let records = gateway

@@ -420,6 +420,19 @@ class GuardTest {
   }
 
   @Test
+  void checkIsNotReportedAsAWrite() throws Exception {
+    try (var checked = LOCKS.adopt(fence, "1-" + "0".repeat(32))) {
+      assertThrows(LeaseLostException.class, checked::check);
+    }
+    try (var writer = LOCKS.adopt(fence, "2-" + "0".repeat(32))) {
+      assertThrows(LeaseLostException.class, () -> pay(connection, table, 1));
+    }
+    String first = "select min(presented) from fencegate.rejections where fence = '%s'";
+    Fixtures.eventually(() -> sql(first, fence) != null);
+    assertEquals(2L, sql(first, fence));
+  }
+
+  @Test
   void taskThatOutlivesItsLeaseWritesUnderALockOfItsOwn() throws Exception {
     var lease = LOCKS.lock(fence);
     var task =
