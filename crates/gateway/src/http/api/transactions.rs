@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
+    Extension,
     extract::State,
     http::{HeaderMap, header},
     response::{IntoResponse, Response},
@@ -27,7 +28,10 @@ use super::{
     rows::{parse_row_operation, write_result},
 };
 use crate::{
-    http::{Config, Gateway, auth::*, extract::*, fenced_requests::WriteRequest, openapi::*},
+    http::{
+        Config, Gateway, auth::*, extract::*, fenced_requests::WriteRequest,
+        middleware::access_log::BodyFences, openapi::*,
+    },
     store::{Change, Operation, RecordOperation, Value, WriteResult},
 };
 
@@ -94,6 +98,7 @@ pub(super) async fn transact(
     let (bytes, body) = read_body(&gateway, body, config.max_transaction).await?;
     let (tokens, operations) = parse(&bytes, config, &client)?;
     drop(bytes);
+    let fences = Extension(BodyFences::new(tokens.keys()));
     let request = WriteRequest {
         client,
         tokens,
@@ -104,12 +109,20 @@ pub(super) async fn transact(
         returns_rows: false,
         body,
     };
-    preferences.ignored.check(&gateway, &request.operations).await?;
+    Ok((fences, execute(&gateway, request, preferences).await).into_response())
+}
+
+async fn execute(
+    gateway: &Arc<Gateway>,
+    request: WriteRequest,
+    preferences: Preferences,
+) -> Result<Response, ApiError> {
+    preferences.ignored.check(gateway, &request.operations).await?;
     let outcome = gateway.write(request).await?;
     let replayed = outcome.replayed_header();
     let results = outcome.results.into_iter().map(operation_result).collect();
     let json = serde_json::to_string(&TransactionResult { results }).expect("results are JSON");
-    Ok((replayed, write_result(&gateway, json)).into_response())
+    Ok((replayed, write_result(gateway, json)).into_response())
 }
 
 fn parse(

@@ -34,6 +34,16 @@ const MAX_REQUEST_ID_LENGTH: usize = 128;
 const SAMPLE_INTERVAL: u64 = 100;
 const KEY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The fences in a request's body, separated by commas. A handler adds them to its response as an extension.
+#[derive(Clone)]
+pub(in crate::http) struct BodyFences(String);
+
+impl BodyFences {
+    pub(in crate::http) fn new<'a>(fences: impl Iterator<Item = &'a FenceName>) -> Self {
+        Self(Vec::from_iter(fences.map(FenceName::as_str)).join(","))
+    }
+}
+
 /// Logs and counts the requests of a gateway.
 pub(in crate::http) struct AccessLog {
     metrics: Arc<Metrics>,
@@ -72,6 +82,7 @@ impl AccessLog {
             request_id: request_id(request.headers()),
             trace_id,
             fence,
+            body_fences: None,
             client: None,
             has_ended: false,
         }
@@ -97,6 +108,7 @@ pub(super) struct AccessLogEntry {
     pub(super) request_id: String,
     trace_id: Option<String>,
     fence: Option<FenceName>,
+    pub(super) body_fences: Option<BodyFences>,
     /// Set after the request was authenticated.
     pub(super) client: Option<Principal>,
     has_ended: bool,
@@ -136,6 +148,7 @@ impl AccessLogEntry {
                 None => return metrics.log_lines_left_out.increment(1),
             }
         }
+        let body_fences = self.body_fences.as_ref().map(|fences| fences.0.as_str());
         macro_rules! log {
             ($level:ident, $message:literal) => {
                 tracing::$level!(
@@ -145,7 +158,7 @@ impl AccessLogEntry {
                     duration_ms = milliseconds(duration),
                     request_id = self.request_id,
                     trace_id = self.trace_id,
-                    fence = self.fence(),
+                    fence = self.fence().or(body_fences),
                     client = self.client.as_ref().map(Principal::name),
                     key_id = key_id.map(tracing::field::display),
                     problem = error.map(|error| error.problem().name),

@@ -43,6 +43,7 @@ pub(super) async fn handle(
     let answer = answer(&gateway, request, next, &mut entry.client).instrument(span.clone());
     let answered = AssertUnwindSafe(answer).catch_unwind().await;
     let mut response = answered.unwrap_or_else(answer_panic);
+    entry.body_fences = response.extensions_mut().remove();
     let error = response.extensions_mut().remove::<ApiError>();
     if let Some(error) = &error {
         let headers = std::mem::take(response.headers_mut());
