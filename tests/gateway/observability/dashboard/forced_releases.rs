@@ -169,3 +169,30 @@ async fn lease_that_expires_during_the_confirmation_stays_expired() {
     );
     assert_eq!(history().await["history"][1]["ended_at"], expired_at);
 }
+
+#[tokio::test]
+async fn release_that_waits_for_the_database_is_shown() {
+    let backend = GatewayBackend::postgres().await;
+    let gateway = backend
+        .gateway_with(|config| config.allow_force_release = true)
+        .await;
+    let client = gateway.client();
+    client.acquire_for("billing", "5m").await;
+    let browser = Browser::open(&client).await;
+    browser.visit(&client, "/#billing").await;
+    open_confirmation(&browser).await;
+
+    let mut session = Session::open(&backend.store).await;
+    session
+        .must("begin; select from fencegate.current_token for update")
+        .await;
+    confirm(&browser, "it hangs").await;
+    let text = browser.text().await;
+    session.must("rollback").await;
+    assert!(
+        text.contains("Releasing by force…") && !text.contains("Release by force"),
+        "{text}"
+    );
+    browser.shows("Forced by anonymous: it hangs").await;
+    assert!(!browser.text().await.contains("Releasing"));
+}

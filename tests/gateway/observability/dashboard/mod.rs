@@ -108,6 +108,8 @@ async fn dashboard_asks_for_a_key_and_says_what_it_may_read() {
     ]);
     let gateway = sqlite_gateway(|config| *config = clients.config(None)).await;
     let browser = Browser::open(&gateway.client()).await;
+    browser.sign_in(" ").await;
+    browser.shows("Enter an API key or a JWT.").await;
     browser.sign_in("wrong").await;
     browser.shows("The gateway does not accept this key").await;
     assert_eq!(browser.focused().await, "API key or JWT");

@@ -7,11 +7,16 @@
 let confirmation = null;
 /** The `text` of a warning, and the `holder` that it is about. Null is the holder in the next answer. */
 let releaseWarning = null;
+/** The fences whose forced release has had no response yet. */
+const pendingReleases = new Set();
 
 /** Tells holders apart. A holder without a token leaves the fence's number as it is. */
 const holderKey = ({ number, holder_lacks_token: lacksToken }) => lacksToken ? 'after ' + number : number;
 
 function forceReleaseControls(status) {
+  if (pendingReleases.has(status.fence)) {
+    return make('p', { class: 'warn', role: 'status' }, 'Releasing by force…');
+  }
   if (confirmation) return confirmationForm(confirmation);
   const button = make('p', {}, make('button', { id: 'force', class: 'bad' }, 'Release by force…'));
   return [
@@ -108,8 +113,10 @@ addEventListener('keydown', ({ key }) => {
 addEventListener('submit', async ({ target }) => {
   if (target.id !== 'confirm-force') return;
   const { lease } = confirmation, reason = target.elements.reason.value.trim(), usedCredential = credential;
+  pendingReleases.add(lease.fence);
   showConfirmation(null);
   const { error, warning } = await forceRelease(lease, reason);
+  pendingReleases.delete(lease.fence);
   refresh();
   // The user may have moved on meanwhile.
   if (lease.fence !== selectedFence || credential !== usedCredential) return;

@@ -23,11 +23,15 @@ function setCredential(value) {
   } catch { /* It then lasts until the next reload. */ }
 }
 
-function rejectCredential(reason) {
-  signIn = { error: credential && reason };
+function askForCredential(error) {
+  signIn = { error };
   setCredential('');
   render();
   document.getElementById('credential').focus();
+}
+
+function rejectCredential(reason) {
+  askForCredential(credential && `The gateway does not accept this key: ${reason}.`);
 }
 
 const readsAllFences = () => !client || client.readable.includes('*');
@@ -44,7 +48,7 @@ function signInSection() {
     make('form', { id: 'sign-in' },
       make('input', { id: 'credential', type: 'password', placeholder: 'API key or JWT', 'aria-label': 'API key or JWT', autocomplete: 'current-password' }),
       make('button', {}, 'Sign in')),
-    signIn.error && problem('The gateway does not accept this key: ' + signIn.error + '.'),
+    signIn.error && problem(signIn.error),
     note('An operator creates a key that can only read with:',
       command('fencegate key new dashboard --read-only')));
 }
@@ -53,6 +57,7 @@ addEventListener('submit', ({ target }) => {
   if (target.id !== 'sign-in') return;
   signIn = null;
   setCredential(target.elements.credential.value.trim());
+  if (!credential) askForCredential('Enter an API key or a JWT.');
   // A browser does not send such a header, so the gateway could not reject it.
   if (/[^!-~]/.test(credential)) rejectCredential('it contains a space or a special character');
   refreshHealth();
