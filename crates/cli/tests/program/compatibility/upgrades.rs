@@ -35,6 +35,9 @@ async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
         let fresh = server.create_database().await;
         Session::open(&fresh).await.must(SCRIPT).await;
         session.must(SCRIPT).await;
+        // An upgrade keeps these for one release, for the calls that have waited for it.
+        let drop_renamed = "drop function if exists fencegate.force_release_v2, fencegate.share_v1";
+        session.must(drop_renamed).await;
         let (upgraded, installed) = (definitions(&server.url()), definitions(&fresh));
         let difference = upgraded
             .lines()
