@@ -7,7 +7,7 @@ mod conversions;
 mod response;
 pub mod types;
 
-use std::{fmt, time::Duration};
+use std::{borrow::Cow, fmt, time::Duration};
 
 use axum::http::HeaderName;
 
@@ -217,8 +217,9 @@ impl ApiError {
         self
     }
 
-    pub fn detail(&self) -> &str {
-        &self.0.detail
+    /// The message for the client.
+    pub fn detail(&self) -> Cow<'_, str> {
+        shorten(&self.0.detail)
     }
 
     pub fn problem(&self) -> &ProblemType {
@@ -238,4 +239,15 @@ impl ApiError {
     pub fn current(&self) -> Option<i64> {
         self.0.current
     }
+}
+
+/// Cuts the middle out of a text that repeats a long part of the request. The end often has the advice.
+fn shorten(text: &str) -> Cow<'_, str> {
+    const BYTES_AT_EACH_END: usize = 750;
+    if text.len() <= 2 * BYTES_AT_EACH_END {
+        return text.into();
+    }
+    let start = &text[..text.floor_char_boundary(BYTES_AT_EACH_END)];
+    let end = &text[text.ceil_char_boundary(text.len() - BYTES_AT_EACH_END)..];
+    format!("{start}[...]{end}").into()
 }

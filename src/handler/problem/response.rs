@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::{ApiError, types::OUTCOME_UNKNOWN};
+use super::{ApiError, shorten, types::OUTCOME_UNKNOWN};
 use crate::api::problem_details::{HolderInfo, ProblemDetails};
 
 impl ApiError {
@@ -17,14 +17,18 @@ impl ApiError {
             problem_type: format!("urn:fencegate:problem:{}", problem.name),
             title: problem.title.into(),
             status: problem.status.as_u16(),
-            detail: parts.detail.clone(),
-            fence: parts.fence.as_deref().or(fence).map(str::to_owned),
+            detail: self.detail().into(),
+            fence: parts
+                .fence
+                .as_deref()
+                .or(fence)
+                .map(|fence| shorten(fence).into()),
             presented: parts.presented.map(|number| number.to_string()),
             current: parts.current.map(|number| number.to_string()),
             holder: parts.holder.as_ref().map(HolderInfo::from),
             skip_reason: parts.skip_reason,
             blocked: parts.is_blocked.then_some(true),
-            column: parts.violation.column.clone(),
+            column: parts.violation.column.as_deref().map(|name| shorten(name).into()),
             constraint: parts.violation.constraint.clone(),
             sqlstate: parts.violation.sqlstate.clone(),
             line: parts.line,
