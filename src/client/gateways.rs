@@ -6,6 +6,7 @@ use std::{
 };
 
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use tokio::sync::Notify;
 use url::Url;
 
 use super::ClientError;
@@ -18,6 +19,8 @@ pub(super) struct Gateways {
     urls: Vec<String>,
     /// The index of the gateway in use.
     current: AtomicUsize,
+    /// For each gateway: wakes the requests that wait for it, when it is found to be silent.
+    silences: Vec<Notify>,
     /// The environment's proxies, to name them in errors: the HTTP client finds them by itself. `None` if all
     /// gateways are on this machine, and then the client uses no proxy.
     pub(super) proxies: Option<Matcher>,
@@ -41,6 +44,7 @@ impl Gateways {
                 .map(|url| url.as_str().trim_end_matches('/').to_owned())
                 .collect(),
             current: AtomicUsize::new(0),
+            silences: urls.iter().map(|_| Notify::new()).collect(),
         })
     }
 
@@ -63,6 +67,13 @@ impl Gateways {
         let _ = self
             .current
             .compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    /// Tells the requests that wait for the gateway at `index` to give up, if another one is in use.
+    pub(super) fn report_silence(&self, index: usize) {
+        if self.urls[index] != self.current() {
+            self.silences[index].notify_waiters();
+        }
     }
 
     /// Returns the URL of a path. [`Gateways::route`] chooses the gateway when the request is sent.
@@ -134,6 +145,11 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     pub(super) fn gateway_url(&self) -> &str {
         &self.gateways.urls[self.index]
+    }
+
+    /// Waits until [`Gateways::report_silence`] names this gateway.
+    pub(super) async fn until_silent(&self) {
+        self.gateways.silences[self.index].notified().await;
     }
 
     pub(super) fn end(mut self, error: Option<&ClientError>) {

@@ -46,6 +46,9 @@
 //!
 //! The client does not retry a write without a key. Nor does it retry a forced release, because a second one
 //! could end the next holder's lease.
+//!
+//! When a renewal finds a gateway silent and another one responds, the requests that the client may retry
+//! move to that one at once.
 
 mod bearer_token;
 mod builder;

@@ -61,10 +61,12 @@ pub(super) struct GatewayResponse {
     pub(super) sent: Option<Moment>,
 }
 
-/// Decides which connections a request may use.
-#[derive(Clone, Copy)]
+/// Decides which connections a request may use, and for how long it waits for a silent gateway.
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum RequestKind {
     Renewal,
+    /// The caller repeats this request after a failure, so it leaves a silent gateway when the renewals do.
+    Retried,
     Other,
 }
 
@@ -90,8 +92,8 @@ impl Client {
     /// Sends an idempotent request, and retries it after a temporary error.
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<GatewayResponse, ClientError> {
         self.retry(|| {
-            let request = request.try_clone();
-            async move { self.send_once(request.expect("the body is in memory")).await }
+            let request = request.try_clone().expect("the body is in memory");
+            self.send_once_as(RequestKind::Retried, request)
         })
         .await
     }
@@ -111,9 +113,8 @@ impl Client {
         let request = request.header("Idempotency-Key", key).headers(authorization);
         let may_have_written = AtomicBool::new(false);
         let attempt = || async {
-            let answer = self
-                .send_once(request.try_clone().expect("the body is in memory"))
-                .await;
+            let request = request.try_clone().expect("the body is in memory");
+            let answer = self.send_once_as(RequestKind::Retried, request).await;
             may_have_written.fetch_or(
                 answer.as_ref().is_err_and(ClientError::is_outcome_unknown),
                 Ordering::Relaxed,
@@ -182,11 +183,19 @@ impl Client {
         let url = request.url().clone();
         let renewal = match kind {
             RequestKind::Renewal => self.renewal_pools.begin(&self.gateways, attempt.gateway_url()),
-            RequestKind::Other => None,
+            RequestKind::Retried | RequestKind::Other => None,
         };
         let http = renewal.as_ref().and_then(|renewal| renewal.http);
         let sent = http.map(|_| note_send_time(&mut request));
-        let executed = self.execute_on(http.unwrap_or(&self.http), request).await;
+        let may_leave = kind == RequestKind::Retried && !self.retry_timeout.is_zero();
+        let executed = tokio::select! {
+            biased;
+            executed = self.execute_on(http.unwrap_or(&self.http), request) => executed,
+            () = attempt.until_silent(), if may_leave => Err(ClientError::NoAnswer {
+                gateway: self.gateways.name(&url),
+                detail: "it does not respond to renewals either".into(),
+            }),
+        };
         let answer = executed.and_then(|(status, headers, body)| {
             if status.is_success() {
                 let sent = sent.and_then(|sent| sent.get().copied());

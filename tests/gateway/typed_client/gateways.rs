@@ -70,6 +70,17 @@ async fn lease_is_renewed_elsewhere_while_its_gateway_is_silent() {
     assert!(acquired.unwrap().unwrap_err().is_held());
 }
 
+#[tokio::test]
+async fn read_leaves_a_silent_gateway_when_the_renewals_do() {
+    let (client, [first, _second]) = two_gateways().await;
+    let lease = client.acquire("a", Duration::from_secs(6)).await.unwrap();
+    first.pause();
+    let began = Instant::now();
+    assert!(lease.read(&key("k")).await.unwrap().is_none());
+    // The timeout of the request is 30 seconds.
+    assert!(began.elapsed() < Duration::from_secs(20));
+}
+
 /// A worker with 70 leases, and two ways to a gateway with TLS.
 struct BusyWorker {
     leases: Vec<Lease<Client>>,
