@@ -63,7 +63,7 @@ pub struct ShareResponse {
     /// none.
     #[cfg_attr(feature = "internal", schema(required))]
     pub quota: Option<usize>,
-    /// Up to `quota` minus `held` of the candidates that are free, in random order.
+    /// Up to `quota` minus `held` of the candidates that are free.
     pub free: Vec<String>,
 }
 

@@ -5,7 +5,7 @@ use std::{fmt::Display, time::Duration};
 use reqwest::Method;
 use serde_json::json;
 
-use super::{Client, ClientError, path};
+use super::{Client, ClientError, path, request::RequestKind};
 use crate::{
     api::bodies::ShareResponse,
     fence::{ShareAdvice, ShareRequest},
@@ -26,9 +26,9 @@ impl Client {
     /// The client needs the right `lease` on the group, on its slots, and on all fences.
     ///
     /// # Errors
-    /// Returns the error of the first call of `names`, [`ClientError::Request`] if a name is invalid, and the
-    /// [common errors](crate::client#errors) that are not temporary. A gateway whose database is SQLite
-    /// responds with a [`ClientError::Problem`] named `not-allowed`.
+    /// Returns the error of the first call of `names`, [`ClientError::Request`] if the group's name is
+    /// invalid, and the [common errors](crate::client#errors) that are not temporary. A gateway whose
+    /// database is SQLite responds with a [`ClientError::Problem`] named `not-allowed`.
     ///
     /// # Cancel safety
     /// If you drop the future, all work is dropped, and the leases are released in the background.
@@ -44,7 +44,9 @@ impl Client {
         I: IntoIterator<Item: TryInto<FenceName, Error: Into<NameError>>>,
         E: From<ClientError> + Display,
     {
-        let group = group.try_into().map_err(|error| Self::name_error(error.into()))?;
+        let group = group
+            .try_into()
+            .map_err(|error| ClientError::Request(Into::<NameError>::into(error).to_string()))?;
         share(self, group, names, ttl, work, stop).await
     }
 }
@@ -71,18 +73,22 @@ impl ShareProvider for Client {
 
     async fn advise(&self, request: ShareRequest) -> Result<ShareAdvice, ClientError> {
         let candidates: Vec<_> = request.candidates.iter().map(FenceName::as_str).collect();
-        let body = json!({"total": request.total, "held": request.held, "candidates": candidates});
+        let body = json!({
+            "total": request.total,
+            "held": request.held,
+            "candidates": candidates,
+            "sits_out": request.sits_out,
+        });
         let path = format!("{}/share", path::fence(&request.slot));
-        let request = self.request(Method::POST, &path).json(&body);
-        let response: ShareResponse = self.send_once(request.timeout(POLL_TIMEOUT)).await?.json()?;
+        let request = self
+            .request(Method::POST, &path)
+            .json(&body)
+            .timeout(POLL_TIMEOUT);
+        let response: ShareResponse = self.send_once_as(RequestKind::Retried, request).await?.json()?;
         let free: Result<_, _> = response.free.into_iter().map(FenceName::try_from).collect();
         Ok(ShareAdvice {
             quota: response.quota,
             free: free.map_err(|error| ClientError::Unexpected(error.to_string()))?,
         })
-    }
-
-    fn name_error(error: NameError) -> ClientError {
-        ClientError::Request(error.to_string())
     }
 }

@@ -238,6 +238,8 @@ pub struct ShareRequest {
     pub held: usize,
     /// The fences among which to look for free ones.
     pub candidates: Vec<FenceName>,
+    /// Whether the member cannot work, so that the others should leave no room for it.
+    pub sits_out: bool,
 }
 
 /// The result of [`Fences::share`]. It is only advice: the leases decide who may write.

@@ -6,10 +6,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     fmt::Display,
     panic::AssertUnwindSafe,
     pin::pin,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -36,6 +37,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How many fences a member acquires or releases at a time. Through a gateway, each needs a connection.
 const MAX_REQUESTS: usize = 4;
 
+/// A dead member counts for half of its slot's TTL, so a long TTL must not apply to the slot.
+const MAX_SLOT_TTL: Duration = Duration::from_secs(30);
+
+/// After all its work has failed, a member sits out for this many of its slot's TTLs.
+const SIT_OUT_TTLS: u32 = 10;
+
 impl Locks {
     /// Divides fences evenly among all workers that call this for the same `group`, and runs `work` for each
     /// fence that this worker holds. Returns after `stop` has completed. The database must be Postgres.
@@ -51,22 +58,22 @@ impl Locks {
     /// ```
     ///
     /// `names` returns all fences of the group, and is called every second. If a later call fails, the worker
-    /// keeps the last list.
+    /// keeps the last list. An invalid name is logged and skipped.
     ///
     /// | if | then |
     /// | --- | --- |
     /// | the work returns `Ok` | it is called again after a second |
     /// | the work fails or panics | that is logged, and it restarts under a new lease after a growing pause |
-    /// | the fence has to move | [`Lease::lost`] returns. The work can still write, and should return `Ok` |
+    /// | the fence has to move | [`Lease::lost`] returns. The work has a TTL to write and return `Ok` |
     /// | the lease expires or is lost | the work is dropped |
+    /// | all work fails, or `names` fails for a TTL | the other workers take each fence that becomes free |
     /// | `stop` completes | the worker leaves the group, and waits at most one TTL for its fences to move |
     ///
-    /// The lease of a fence that has to move is no longer renewed. All work runs in the caller's task, so
-    /// work that blocks delays the other fences. For `tokio::spawn`, write the closures as for
-    /// [`Locks::lead`].
+    /// All work runs in the caller's task, so work that blocks delays the other fences. For `tokio::spawn`,
+    /// write the closures as for [`Locks::lead`].
     ///
     /// # Errors
-    /// - The error of the first call of `names`, or [`Error::Name`] if one of its names is invalid.
+    /// - The error of the first call of `names`, or [`Error::Name`] if the group's name is invalid.
     /// - The errors of [`Locks::acquire_slot`] that are not temporary. Outages are only logged.
     /// - [`Error::Option`] if the database is SQLite.
     ///
@@ -107,8 +114,6 @@ pub(crate) trait ShareProvider: LeaseProvider + Sized {
     ) -> impl Future<Output = Result<Option<Lease<Self>>, Self::Error>> + Send;
 
     fn advise(&self, request: ShareRequest) -> impl Future<Output = Result<ShareAdvice, Self::Error>> + Send;
-
-    fn name_error(error: NameError) -> Self::Error;
 }
 
 impl ShareProvider for Locks {
@@ -130,10 +135,6 @@ impl ShareProvider for Locks {
     async fn advise(&self, request: ShareRequest) -> Result<ShareAdvice, Error> {
         self.call(move |locks| async move { locks.fences.share(&request).await })
             .await
-    }
-
-    fn name_error(error: NameError) -> Error {
-        Error::Name(error)
     }
 }
 
@@ -158,7 +159,10 @@ where
         backoffs: &backoffs,
         group,
         ttl,
+        slot_ttl: ttl.min(MAX_SLOT_TTL),
         slot: None,
+        sits_out_until: None,
+        sits_out: false,
         owners: Vec::new(),
         new_owners,
     };
@@ -194,6 +198,47 @@ struct Owner {
     fence: FenceName,
     /// Cancelled when the fence has to move, or the owner has ended.
     stop: CancellationToken,
+    /// If the last attempt has failed: when this one has lasted for a TTL.
+    retry_ends_at: Option<Moment>,
+}
+
+impl Owner {
+    fn is_serving(&self) -> bool {
+        !self.stop.is_cancelled() && self.retry_ends_at.is_none_or(Moment::has_passed)
+    }
+}
+
+/// The result of one call of the function `names`.
+struct Names {
+    fences: BTreeSet<FenceName>,
+    /// What is wrong with the names that were skipped.
+    errors: BTreeSet<String>,
+    read_at: Moment,
+}
+
+impl Names {
+    /// Logs each error that is not among the `known` ones.
+    fn parse<I>(names: I, group: &FenceName, known: &BTreeSet<String>) -> Self
+    where
+        I: IntoIterator<Item: TryInto<FenceName, Error: Into<NameError>>>,
+    {
+        let mut fences = BTreeSet::new();
+        let mut errors = BTreeSet::new();
+        for name in names {
+            match name.try_into() {
+                Ok(fence) => fences.insert(fence),
+                Err(error) => errors.insert(Into::<NameError>::into(error).to_string()),
+            };
+        }
+        for error in errors.difference(known) {
+            tracing::error!(%group, error, "invalid name skipped");
+        }
+        Self {
+            fences,
+            errors,
+            read_at: Moment::now(),
+        }
+    }
 }
 
 /// The pause after a failure. The fence does not count toward the quota meanwhile: it is free, so another
@@ -201,6 +246,12 @@ struct Owner {
 struct Backoff {
     pause: Duration,
     since: Moment,
+}
+
+impl Backoff {
+    fn is_over(&self) -> bool {
+        self.since.elapsed() >= self.pause
+    }
 }
 
 type Backoffs = Mutex<BTreeMap<FenceName, Backoff>>;
@@ -211,7 +262,11 @@ struct Member<'a, P: ShareProvider> {
     backoffs: &'a Backoffs,
     group: FenceName,
     ttl: Duration,
+    slot_ttl: Duration,
     slot: Option<Lease<P>>,
+    /// The end of the last time that it sat out for its failures.
+    sits_out_until: Option<Moment>,
+    sits_out: bool,
     /// The owners that count toward the quota, oldest first.
     owners: Vec<Owner>,
     new_owners: mpsc::UnboundedSender<Owner>,
@@ -224,28 +279,40 @@ impl<P: ShareProvider> Member<'_, P> {
         I: IntoIterator<Item: TryInto<FenceName, Error: Into<NameError>>>,
         E: From<P::Error> + Display,
     {
-        let mut listed = parse_names::<P, _, _>(names().await)?;
-        loop {
-            match self.balance(&listed).await {
-                Err(error) if P::is_outage(&error) => {
-                    tracing::warn!(group = %self.group, %error, "fences not balanced: retrying");
-                }
-                balanced => balanced?,
-            }
-            sleep(PAUSE).await;
-            match parse_names::<P, _, _>(names().await) {
-                Ok(current) => listed = current,
-                Err(error) => tracing::warn!(group = %self.group, %error, "names not read: keeping the last"),
-            }
+        let group = self.group.clone();
+        let first = Names::parse(names().await?, &group, &BTreeSet::new());
+        let latest = Mutex::new(Arc::new(first));
+        // The names are read beside the polls, so that the member notices if the function hangs.
+        tokio::select! {
+            never = follow_names(names, &group, &latest) => match never {},
+            error = Box::pin(self.poll(&latest)) => Err(error.into()),
         }
     }
 
-    async fn balance(&mut self, listed: &BTreeSet<FenceName>) -> Result<(), P::Error> {
+    async fn poll(&mut self, latest: &Mutex<Arc<Names>>) -> P::Error {
+        loop {
+            match self.balance(latest).await {
+                Ok(()) => {}
+                Err(error) if P::is_outage(&error) => {
+                    tracing::warn!(group = %self.group, %error, "fences not balanced: retrying");
+                }
+                Err(error) => return error,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn balance(&mut self, latest: &Mutex<Arc<Names>>) -> Result<(), P::Error> {
+        let slot = self.hold_slot().await?;
+        let names = latest.lock().clone();
+        let listed = &names.fences;
+        self.decide_whether_to_sit_out(&names);
         let mut request = ShareRequest {
-            slot: self.hold_slot().await?,
+            slot,
             total: listed.len(),
             held: 0,
             candidates: Vec::new(),
+            sits_out: self.sits_out,
         };
         self.backoffs.lock().retain(|fence, _| listed.contains(fence));
         let quota = self.provider.advise(request.clone()).await?.quota;
@@ -265,8 +332,12 @@ impl<P: ShareProvider> Member<'_, P> {
             let others = listed.difference(&owned).filter(|fence| !self.is_pausing(fence));
             request.candidates = others.cloned().collect();
             for fence in self.provider.advise(request).await?.free {
-                let stop = CancellationToken::new();
-                let owner = Owner { fence, stop };
+                let has_failed = self.backoffs.lock().contains_key(&fence);
+                let owner = Owner {
+                    fence,
+                    stop: CancellationToken::new(),
+                    retry_ends_at: has_failed.then(|| Moment::now() + self.ttl),
+                };
                 let _ = self.new_owners.send(owner.clone());
                 self.owners.push(owner);
             }
@@ -277,7 +348,35 @@ impl<P: ShareProvider> Member<'_, P> {
     fn is_pausing(&self, fence: &FenceName) -> bool {
         let backoffs = self.backoffs.lock();
         let backoff = backoffs.get(fence);
-        backoff.is_some_and(|backoff| backoff.since.elapsed() < backoff.pause)
+        backoff.is_some_and(|backoff| !backoff.is_over())
+    }
+
+    /// A member that sits out keeps its fences, and takes free ones. The others leave no room for it.
+    fn decide_whether_to_sit_out(&mut self, names: &Names) {
+        // After it has sat out, the others need time to give it fences again.
+        let has_had_its_chance = self
+            .sits_out_until
+            .is_none_or(|end| (end + self.slot_ttl).has_passed());
+        if has_had_its_chance && self.has_only_failing_work() {
+            self.sits_out_until = Some(Moment::now() + self.slot_ttl * SIT_OUT_TTLS);
+        }
+        let has_old_names = names.read_at.elapsed() > PAUSE + self.slot_ttl;
+        let sits_out = has_old_names || self.sits_out_until.is_some_and(|end| !end.has_passed());
+        if sits_out && !self.sits_out {
+            let cause = if has_old_names {
+                "its names are out of date"
+            } else {
+                "all its work fails"
+            };
+            tracing::warn!(group = %self.group, "member leaves its part to others: {cause}");
+        }
+        self.sits_out = sits_out;
+    }
+
+    /// Returns whether the pause of one fence has grown to a TTL, and no other fence is served.
+    fn has_only_failing_work(&self) -> bool {
+        let is_long = |backoff: &Backoff| backoff.pause >= self.slot_ttl && !backoff.is_over();
+        !self.owners.iter().any(Owner::is_serving) && self.backoffs.lock().values().any(is_long)
     }
 
     /// Returns the name of the member's slot. Without one, it waits for a slot, and keeps its fences.
@@ -286,7 +385,7 @@ impl<P: ShareProvider> Member<'_, P> {
         if let Some(slot) = &self.slot {
             return Ok(slot.fence().clone());
         }
-        let options = AcquireOptions::new(self.ttl, UNLIMITED_WAIT);
+        let options = AcquireOptions::new(self.slot_ttl, UNLIMITED_WAIT);
         let slot = self.provider.join_group(self.group.clone(), options).await?;
         Ok(self.slot.insert(slot).fence().clone())
     }
@@ -302,14 +401,25 @@ impl<P: ShareProvider> Member<'_, P> {
     }
 }
 
-fn parse_names<P, I, E>(names: Result<I, E>) -> Result<BTreeSet<FenceName>, E>
+/// Calls `names` every second, and stores its result in `latest`.
+async fn follow_names<I, E: Display>(
+    mut names: impl AsyncFnMut() -> Result<I, E>,
+    group: &FenceName,
+    latest: &Mutex<Arc<Names>>,
+) -> Infallible
 where
-    P: ShareProvider,
     I: IntoIterator<Item: TryInto<FenceName, Error: Into<NameError>>>,
-    E: From<P::Error>,
 {
-    let parsed: Result<_, _> = names?.into_iter().map(TryInto::try_into).collect();
-    parsed.map_err(|error| P::name_error(error.into()).into())
+    loop {
+        sleep(PAUSE).await;
+        match names().await {
+            Ok(current) => {
+                let mut latest = latest.lock();
+                *latest = Arc::new(Names::parse(current, group, &latest.errors));
+            }
+            Err(error) => tracing::warn!(%group, %error, "names not read: keeping the last"),
+        }
+    }
 }
 
 /// Runs the owners of a member.

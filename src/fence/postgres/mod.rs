@@ -303,12 +303,13 @@ impl Fences for PostgresFences {
     }
 
     async fn share(&self, request: &ShareRequest) -> Result<ShareAdvice, Error> {
-        let row = database::one(&self.pool, || {
-            sqlx::query("select quota, free from fencegate.share($1, $2, $3, $4)")
+        let row = database::one(&self.acquisitions, || {
+            sqlx::query("select quota, free from fencegate.share($1, $2, $3, $4, $5)")
                 .bind(request.slot.as_str())
                 .bind(to_int(request.total))
                 .bind(to_int(request.held))
                 .bind(database::column(&request.candidates, FenceName::as_str))
+                .bind(request.sits_out)
         });
         let (quota, free): (Option<i32>, Vec<String>) = FromRow::from_row(&row.await?)?;
         Ok(ShareAdvice {

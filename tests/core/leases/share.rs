@@ -86,7 +86,11 @@ impl Fleet {
     async fn until_split(&mut self, expected: &str) {
         let split = "select string_agg(worker || n, ' ' order by worker)
                        from (select worker, count(*) n from owner group by 1) o";
-        self.sql.until(&format!("select ({split}) = '{expected}'")).await;
+        // Spares the 15 seconds in which a new member does not count.
+        let age = "update fencegate.current_token set granted_at = granted_at - interval '1 min'
+                    where name like 'billing.slot-%' and granted_at > now() - interval '15 s'";
+        let query = format!("with aged as ({age}) select ({split}) = '{expected}'");
+        self.sql.until(&query).await;
     }
 
     async fn count_leases(&mut self, condition: &str) -> String {
@@ -279,19 +283,19 @@ async fn no_step_is_lost_in_etcd() {
 }
 
 #[tokio::test]
-async fn invalid_name_and_sqlite_are_errors() {
+async fn invalid_group_and_sqlite_are_errors() {
     let backend = Backend::sqlite().await;
-    let share = async |name: &str| {
+    let share = async |group: &str| {
         let work = async |_: &Lease| Ok::<_, Error>(());
-        let names = async || Ok([name]);
+        let names = async || Ok(["tenant:1"]);
         let sharing = backend
             .locks
-            .share("billing", names, LONG_TTL, work, std::future::pending());
+            .share(group, names, LONG_TTL, work, std::future::pending());
         in_time(sharing).await.unwrap_err()
     };
     assert!(matches!(share("a/b").await, Error::Name(_)));
     assert_eq!(
-        share("a").await.to_string(),
+        share("billing").await.to_string(),
         "to share fences, the database must be Postgres"
     );
     assert!(backend.locks.holder("billing.slot-1").await.unwrap().is_none());

@@ -6,7 +6,7 @@ use fencegate::{
     AcquireOptions, Locks,
     internal::{
         database::postgres::{PoolSize, connect},
-        fence::postgres::PostgresFences,
+        fence::{ShareRequest, postgres::PostgresFences},
     },
 };
 use futures::future::join_all;
@@ -64,4 +64,39 @@ async fn blocked_acquisition_leaves_the_second_connection_to_another_one() {
     for grant in tokio::join!(acquisitions, unblock).0 {
         grant.unwrap();
     }
+}
+
+#[tokio::test]
+async fn polls_of_share_leave_a_connection_to_holders() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let size = PoolSize {
+        connections: 3,
+        ..PoolSize::default()
+    };
+    let fences = PostgresFences::new(connect(backend.url.as_str(), &size).unwrap());
+    let locks = Locks::new(Arc::new(fences), None);
+    let lease = locks.acquire("a", CONDITION_TIMEOUT).await.unwrap();
+    let block_polls = "
+        create or replace function fencegate.share(
+            slot text, total int, held int default 0, candidates text[] default '{}',
+            sits_out boolean default false, out quota int, out free text[]
+        ) language sql as $$ select 0, '{}'::text[] from pg_advisory_xact_lock_shared(1) $$;
+        select pg_advisory_lock(1)";
+    session.must(block_polls).await;
+    let request = ShareRequest {
+        slot: name("billing.slot-1"),
+        total: 1,
+        held: 0,
+        candidates: Vec::new(),
+        sits_out: false,
+    };
+    let renew = async {
+        session
+            .until("select count(*) >= 2 from pg_locks where objid = 1 and not granted")
+            .await;
+        lease.renew().await.unwrap();
+        session.must("select pg_advisory_unlock(1)").await;
+    };
+    tokio::join!(join_all((0..3).map(|_| locks.fences().share(&request))), renew);
 }

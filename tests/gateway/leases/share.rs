@@ -8,13 +8,17 @@ use fencegate::{
 };
 use serde_json::{Value, json};
 use testkit::{
-    eventually,
+    Session, eventually,
     eventually::{CONDITION_TIMEOUT, in_time},
     gateway::{ClientsFile, HttpClient, HttpRequest},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::in_process_gateway::{GatewayBackend, sqlite_client};
+
+/// Spares the 15 seconds in which a new member does not count.
+const AGE_SLOTS: &str = "update fencegate.current_token set granted_at = granted_at - interval '1 min'
+                          where name like '%.slot-%'";
 
 fn advise(client: &HttpClient, slot: &str, body: Value) -> HttpRequest {
     client
@@ -42,6 +46,8 @@ async fn member_gets_its_quota_and_free_candidates_that_it_may_lease() {
             .expect(201);
     }
     client.acquire("tenant:1").await;
+    let mut session = Session::open(&backend.store).await;
+    session.must(AGE_SLOTS).await;
     let advice = ask(json!({"total": 5, "held": 1, "candidates": ["tenant:1", "tenant:2"]}));
     assert_eq!(
         advice.await.expect(200).json(),
@@ -55,10 +61,24 @@ async fn member_gets_its_quota_and_free_candidates_that_it_may_lease() {
         10
     );
 
-    let forbidden = ask(json!({"total": 5, "candidates": ["tenant:2", "other"]}));
-    assert_eq!(forbidden.await.problem(403, "forbidden")["fence"], "other");
-    let invalid_name = ask(json!({"total": 5, "candidates": ["tenant:a/b"]}));
-    invalid_name.await.problem(400, "name-malformed");
+    // A forbidden name is not looked up, and takes no room from a usable one.
+    session.must("select fencegate.acquire('other', '1 h')").await;
+    for (held, free) in [
+        (0, json!(["tenant:2", "other", "tenant:a/b"])),
+        (2, json!(["tenant:2"])),
+    ] {
+        let candidates = ["other", "tenant:a/b", "tenant:1", "tenant:2"];
+        let advice = ask(json!({"total": 5, "held": held, "candidates": candidates}));
+        assert_eq!(advice.await.expect(200).json()["free"], free);
+    }
+    let sitting_out = advise(&client, "billing.slot-2", json!({"total": 5, "sits_out": true}));
+    assert_eq!(sitting_out.await.expect(200).json()["quota"], 2);
+    assert_eq!(ask(json!({"total": 5})).await.expect(200).json()["quota"], 5);
+
+    let long_text = ask(json!({"total": "ä".repeat(100_000)}));
+    let problem = long_text.await.problem(400, "body-malformed");
+    let detail = problem["detail"].as_str().unwrap();
+    assert!(detail.len() < 2000 && detail.contains("expected u32"), "{detail}");
     for body in [
         json!({}),
         json!({"total": -1}),
@@ -137,6 +157,11 @@ async fn typed_clients_share_fences_from_etcd() {
     let (stop, first) = start("a");
     eventually(CONDITION_TIMEOUT, async || count("owner", "a").await == 4).await;
     let _second = start("b");
+    let mut session = Session::open(&backend.store).await;
+    session
+        .until("select count(*) = 2 from fencegate.fences where name like '%.slot-%' and held")
+        .await;
+    session.must(AGE_SLOTS).await;
     eventually(CONDITION_TIMEOUT, async || count("owner", "b").await == 2).await;
     assert_eq!(count("former", "a").await, 2);
     stop.cancel();

@@ -1,6 +1,6 @@
 //! Advice for the members of a group that shares fences.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use axum::{extract::State, response::Response};
 use fencegate::{
@@ -29,15 +29,18 @@ pub(super) struct ShareBody {
     total: u32,
     /// How many of them the member holds. Defaults to 0.
     held: Option<u32>,
-    /// The fences among which to look for free ones. Each needs the right `lease`.
+    /// The fences among which to look for free ones. A name that is malformed, or on which the client
+    /// lacks the right `lease`, counts as free. Its acquisition then tells what is wrong.
     #[schema(value_type = Option<Vec<String>>, max_items = 100000)]
     candidates: Option<BoundedList<String, MAX_CANDIDATES>>,
+    /// Whether the member cannot work, so that the others should leave no room for it. Defaults to false.
+    sits_out: Option<bool>,
 }
 
 /// Get a worker's share of a group's fences
 ///
 /// The members of a group are the holders of a semaphore's slots, and the fence in the path is the caller's,
-/// such as `billing.slot-2`. The request changes nothing. The database must be Postgres.
+/// such as `billing.slot-2`. The request stores only `sits_out`. The database must be Postgres.
 #[utoipa::path(
     post, path = "/v1/fences/{fence}/share", operation_id = "share", tag = "leases",
     params(parameters::Fence),
@@ -54,8 +57,11 @@ pub(super) async fn advise(
     // The names of a thousand tenants would exceed `max_json`.
     let (bytes, _permit) = read_body(&gateway, body, gateway.config.max_transaction).await?;
     let body: ShareBody = parse_json(&bytes)?;
+    let names = body.candidates.map_or_else(Vec::new, |names| names.0);
+    let (candidates, unusable) = split_candidates(&client, names)?;
     let request = ShareRequest {
-        candidates: parse_candidates(&client, body.candidates.map_or_else(Vec::new, |names| names.0))?,
+        candidates,
+        sits_out: body.sits_out.unwrap_or_default(),
         total: body.total as usize,
         held: body.held.unwrap_or_default() as usize,
         slot,
@@ -69,23 +75,33 @@ pub(super) async fn advise(
         Err(Error::Option(detail)) => return Err(ApiError::new(NOT_ALLOWED, detail)),
         advice => advice?,
     };
+    // Unusable names come last, so that they take no room from the others.
+    let room = advice.quota.unwrap_or_default().saturating_sub(request.held);
+    let free = advice.free.iter().map(FenceName::to_string).chain(unusable);
     let response = uncached(ShareResponse {
         quota: advice.quota,
-        free: advice.free.iter().map(FenceName::to_string).collect(),
+        free: free.take(room).collect(),
     });
     count_response(&gateway, response).await
 }
 
-/// Fails unless the client may acquire each candidate, because the response tells whether they are free.
-fn parse_candidates(client: &Principal, names: Vec<String>) -> Result<Vec<FenceName>, ApiError> {
+/// Returns the fences that the client may acquire, and the other names. Those must not be looked up, because
+/// the response would tell whether they are held.
+fn split_candidates(
+    client: &Principal,
+    names: Vec<String>,
+) -> Result<(Vec<FenceName>, BTreeSet<String>), ApiError> {
     if names.len() > MAX_CANDIDATES {
         let detail = format!("candidates must have at most {MAX_CANDIDATES} names");
         return Err(malformed_body(detail));
     }
-    let parse = |name: String| {
-        let fence = name.parse()?;
-        client.require(&[Right::Lease], &fence)?;
-        Ok(fence)
-    };
-    names.into_iter().map(parse).collect()
+    let mut usable = Vec::new();
+    let mut unusable = BTreeSet::new();
+    for name in names {
+        match name.parse::<FenceName>() {
+            Ok(fence) if client.has(Right::Lease, &fence) => usable.push(fence),
+            _ => _ = unusable.insert(name),
+        }
+    }
+    Ok((usable, unusable))
 }
