@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import django
 import pytest
-from conftest import URL
+from conftest import URL, eventually
 from django.conf import settings
 
 from fencegate import Client, LeaseLost
@@ -203,3 +203,26 @@ def test_in_a_test_case(fence):
     Case().run(result)
     assert result.errors == result.failures == []
     assert result.testsRun == 1
+
+
+def test_share_reconnects_for_its_names_and_closes_the_connections_of_its_threads(fence, sql):
+    stop, of_names, of_work = threading.Event(), [], []
+
+    def names():
+        Invoice.objects.count()
+        of_names.append(connection.connection)
+        if len(of_names) == 2:
+            sql("select pg_terminate_backend(%s, 60000)", connection.connection.info.backend_pid)
+        return [f"{fence}:1"] if len(of_names) > 2 else []
+
+    def work():
+        Invoice.objects.count()
+        of_work.append(connection.connection)
+        stop.set()
+
+    timeout = threading.Timer(30, stop.set)
+    timeout.start()
+    locks.share(fence, names, work, stop=stop)
+    timeout.cancel()
+    assert of_work
+    eventually(lambda: of_work[0].closed and of_names[-1].closed)

@@ -127,6 +127,10 @@ def test_workers_without_a_database_share_fences(
     names, stop = [f"{fence}:{number} ä?#%" for number in range(4)], threading.Event()
     holders = """select array_agg(right(label, 1) order by right(label, 1)) from fencegate.fences
                   where held and name = any (%s)"""
+    # Spares the 15 seconds in which a new member does not count.
+    age_slots = """with aged as (update fencegate.current_token set granted_at = granted_at - interval '1 min'
+                                  where starts_with(name, %s) and holder is not null returning name)
+                   select count(*) from aged"""
     key = (
         {"api_key": gateways["key for leases"], "ssl": gateways["GATEWAY_CA"]} if gateway == "secure" else {}
     )
@@ -140,6 +144,7 @@ def test_workers_without_a_database_share_fences(
             first = pool.submit(work, "a")
             eventually(lambda: sql(holders, names) == list("aaaa"))
             second = pool.submit(work, "b")
+            eventually(lambda: sql(age_slots, f"{fence}.slot-") == 2)
             eventually(lambda: sql(holders, names) == list("aabb"))
         finally:
             stop.set()

@@ -19,7 +19,7 @@ MAY_IMPORT = {
     "_connection": BASE,
     "_service": BASE | {"_rows", "_lease", "_connection"},
     "_guard": BASE | {"_lease"},
-    "_client": BASE | {"_lease", "_connection", "_service", "_guard"},
+    "_client": BASE | {"_rows", "_lease", "_connection", "_service", "_guard"},
 }
 FILES = {".".join(path.relative_to(PACKAGE).with_suffix("").parts): path for path in PACKAGE.rglob("*.py")}
 

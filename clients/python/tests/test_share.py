@@ -18,6 +18,7 @@ from fencegate import Client, Lease
 pytestmark = pytest.mark.usefixtures("unpaid")
 OUTCOMES = "select array_agg(outcome order by number) from fencegate.history where fence = %s"
 HELD = "select count(*) from fencegate.fences where held and starts_with(name, %s)"
+AGE = "update fencegate.current_token set granted_at = granted_at - interval '20 s' where name = any (%s)"
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -37,11 +38,99 @@ def test_quotas_add_up_and_only_free_candidates_are_offered(fence: str, sql: Sql
     reserved = f"{fence}:reserved"
     sql("select fencegate.release(%s, fencegate.acquire(%s, once => '1 h'))", reserved, reserved)
     quota = "select quota from fencegate.share(%s, 7)"
+    sql(AGE, slots)
     assert [sql(quota, slot) for slot in (*slots, f"{fence}.slot-3")] == [3, 2, 2, None]
     candidates = [f"{fence}:{name}" for name in ("held", "reserved", "a", "a", "b")]
     free = "select free from fencegate.share(%s, 7, %s::int, %s)"
     assert sorted(sql(free, slots[0], 0, candidates)) == [f"{fence}:a", f"{fence}:b"]
     assert [len(sql(free, slots[0], held, candidates)) for held in (2, 3, 4)] == [1, 0, 0]
+
+
+def join(sql: Sql, group: str, count: int) -> list[str]:
+    return [sql("select fence from fencegate.acquire_slot(%s, 9, '1 h')", group) for _ in range(count)]
+
+
+def test_only_steady_members_count(fence: str, sql: Sql) -> None:
+    slots = join(sql, fence, 3)
+
+    def quotas(*sitting_out: str) -> list[int]:
+        quota = "select quota from fencegate.share(%s, 12, sits_out => %s)"
+        # The first round sets the marks.
+        return [sql(quota, slot, slot in sitting_out) for slot in slots * 2][3:]
+
+    assert quotas() == [12, 6, 4]
+    sql(AGE, slots)
+    assert quotas() == [4, 4, 4]
+    assert quotas(slots[0]) == [4, 6, 6]
+    assert quotas(*slots) == [4, 4, 4]
+    assert quotas() == [4, 4, 4]
+    sql("update fencegate.current_token set expires_at = now() + '29 min' where name = %s", slots[1])
+    assert quotas() == [6, 4, 6]
+
+
+def test_next_holder_of_a_slot_does_not_sit_out(fence: str, sql: Sql) -> None:
+    first, second = join(sql, fence, 2)
+    sql("select fencegate.share(%s, 12, sits_out => true)", second)
+    sql("select fencegate.force_release(%s)", second)
+    assert join(sql, fence, 1) == [second]
+    sql(AGE, [first, second])
+    assert sql("select quota from fencegate.share(%s, 12)", first) == 6
+
+
+def test_fences_beyond_an_even_part_are_taken_slowly(fence: str, sql: Sql) -> None:
+    oldest, *_ = join(sql, fence, 4)
+    names = [f"{fence}:{number}" for number in range(100)]
+    free = "select cardinality(free) from fencegate.share(%s, 100, %s::int, %s)"
+    assert [sql(free, oldest, held, names) for held in (0, 25, 99, 100)] == [25, 10, 1, 0]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_member_sits_out_while_its_names_hang(
+    fence: str, is_async: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    lists, stop = [[f"{fence}:1"]], threading.Event()
+
+    def has_sat_out() -> bool:
+        return f"{fence!r} to others: its names are out of date" in caplog.text
+
+    def names() -> list[str]:
+        if lists:
+            return lists.pop()
+        try:
+            eventually(has_sat_out)
+        finally:
+            stop.set()
+        return []
+
+    async def work() -> None:
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        member = asyncio.create_task(Client(URL).share(fence, lambda: asyncio.to_thread(names), work, ttl=1))
+        await until(stop.is_set)
+        await cancel(member)
+
+    if is_async:
+        asyncio.run(main())
+    else:
+        Client(URL).share(fence, names, lambda lease: lease.wait(), ttl=1, stop=stop)
+    assert has_sat_out()
+
+
+def test_idle_work_seldom_wakes(fence: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    stop, checkers, counts = threading.Event(), list[int](), list[int]()
+    lost = Lease.lost
+    counted = property(lambda lease: checkers.append(threading.get_ident()) or lost.fget(lease))
+    monkeypatch.setattr(Lease, "lost", counted)
+
+    def work(lease: Lease) -> None:
+        lease.wait(1)
+        counts.append(checkers.count(threading.get_ident()))
+        stop.set()
+        lease.wait()
+
+    Client(URL).share(fence, [f"{fence}:1"], work, stop=stop)
+    assert counts[0] <= 6
 
 
 def test_async_work_is_cancelled_once_and_can_still_write(

@@ -6,6 +6,7 @@ import http.server
 import json
 import re
 import threading
+import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -556,3 +557,26 @@ def test_loss_that_cancels_a_write_does_not_deny_it(proxy: Proxy, sql: Sql) -> N
 def test_lease_from_postgres_names_the_remedy(fence: str) -> None:
     with Client(URL).lock(fence) as lease, pytest.raises(TypeError, match=r"Client\(gateway=URL\)"):
         lease.table("invoice").get(1)
+
+
+def test_client_reads_without_a_lease(locks: Client, sql: Sql) -> None:
+    sql("insert into invoice (amount) values (5) returning id")
+    invoices = locks.table("invoice", fence="billing")
+    assert [row["amount"] for row in invoices.list()] == [5]
+    assert asyncio.run(locks.async_table("invoice", fence="billing").get(2)) is None
+    with pytest.raises(TypeError, match="needs a lease"):
+        invoices.delete(1)
+    with pytest.raises(TypeError, match="needs a gateway"):
+        Client(URL).table("invoice", fence="billing")
+    assert sql(COUNT) == 1
+
+
+def test_write_leaves_a_frozen_gateway_when_the_renewals_do(servers: Variables, sql: Sql) -> None:
+    with Network(servers["plain"]) as network:
+        with Client(gateway=[network.url, servers["plain"]]).lock("billing", ttl=6) as lease:
+            network.is_flowing.clear()
+            began = time.monotonic()
+            lease.table("invoice").insert({})
+            assert time.monotonic() - began < rows.ATTEMPT_TIMEOUT / 2
+        network.is_flowing.set()
+    assert sql(COUNT) == 1

@@ -4,7 +4,9 @@ fencegate.share only advises. The leases decide who may write, so no mistake her
 """
 
 import asyncio
+import contextvars
 import inspect
+import math
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -18,6 +20,7 @@ from .._lease.context import context_without_leases, unguarded
 from .._lease.lease import Lease
 from .._lease.returned import check_result
 from .._service.acquisition import STOP_POLL_INTERVAL
+from .._service.service import ShareRequest
 from .._threads import clock, in_thread, wait_in_thread
 from . import leader
 from .blocks import Lock
@@ -30,6 +33,10 @@ type Names = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str
 PAUSE = 1.0
 # How many acquisitions and releases run at once. Through a gateway, each needs a connection.
 MAX_REQUESTS = 4
+# A dead member counts for half of its slot's ttl, so a long ttl must not apply to the slot.
+MAX_SLOT_TTL = 30.0
+# After all its work has failed, a member sits out for this many of its slot's ttls.
+SIT_OUT_TTLS = 10
 
 
 class _Backoff(NamedTuple):
@@ -46,10 +53,18 @@ class _Backoff(NamedTuple):
 def share(slots: Lock, names: Names, lock: Callable[[str], Lock], work: Callable[[Lease], Any]) -> None:
     turns = threading.Semaphore(MAX_REQUESTS)
     member = _Member(slots, lambda name, backoffs: _ThreadOwner(lock(name), work, backoffs, turns))
+    database, has_left = slots._service.database, threading.Event()
 
     def read_names() -> None:
         with member.reading_names():
-            member.set_names(names() if callable(names) else names)
+            if database:
+                database.prepare()
+            member.set_names(names() if callable(names) else names, expires=callable(names))
+
+    def follow_names() -> None:
+        with _ending_thread(slots):
+            while not has_left.wait(PAUSE):
+                read_names()
 
     def take_part(slot: Lease) -> None:
         while not (slots._is_stopped() or slot.lost):
@@ -60,13 +75,14 @@ def share(slots: Lock, names: Names, lock: Callable[[str], Lock], work: Callable
             # Not `stop.wait`, which takes the event's mutex: `stop.set` in a signal handler could deadlock.
             while clock() < end and not slots._is_stopped():
                 time.sleep(STOP_POLL_INTERVAL)
-            if callable(names) and not slots._is_stopped():
-                read_names()
 
     read_names()
     try:
-        leader.lead(slots, take_part, all_threads=False)
+        if callable(names):  # In a thread of its own, so that the member notices if the function hangs.
+            in_thread(partial(contextvars.copy_context().run, follow_names), f"fencegate {slots.name}")
+        leader.lead(member.slots, take_part, all_threads=False)
     finally:
+        has_left.set()
         end = clock() + slots._options.ttl
         for owner in member.leave():
             owner.thread.join(max(0, end - clock()))
@@ -77,11 +93,19 @@ async def share_async(
 ) -> None:
     turns = asyncio.Semaphore(MAX_REQUESTS)
     member = _Member(slots, lambda name, backoffs: _TaskOwner(lock(name), work, backoffs, turns))
+    database = slots._service.database
 
     async def read_names() -> None:
         with member.reading_names():
+            if database:
+                await database.prepare_async()
             given = names() if callable(names) else names
-            member.set_names(await given if inspect.isawaitable(given) else given)
+            member.set_names(await given if inspect.isawaitable(given) else given, expires=callable(names))
+
+    async def follow_names() -> None:
+        while callable(names):
+            await asyncio.sleep(PAUSE)
+            await read_names()
 
     async def take_part(slot: Lease) -> None:
         while True:
@@ -89,15 +113,23 @@ async def share_async(
                 if member.keep(await wait_in_thread(partial(member.request_quota, slot))):
                     member.acquire(await wait_in_thread(partial(member.request_free, slot)))
             await asyncio.sleep(PAUSE)
-            if callable(names):
-                await read_names()
 
     await read_names()
+    follower = asyncio.create_task(follow_names(), name=f"fencegate {slots.name}")
     try:
-        await leader.lead_async(slots, take_part, all_threads=False)
+        await leader.lead_async(member.slots, take_part, all_threads=False)
     finally:
-        if tasks := [owner.task for owner in member.leave()]:
-            await asyncio.wait(tasks, timeout=slots._options.ttl)
+        follower.cancel()
+        await asyncio.wait([follower, *(owner.task for owner in member.leave())], timeout=slots._options.ttl)
+
+
+@contextmanager
+def _ending_thread(lock: Lock) -> Iterator[None]:
+    try:
+        yield
+    finally:
+        if database := lock._service.database:
+            database.end_thread()
 
 
 class _Member[Owner: _Owner]:
@@ -105,8 +137,14 @@ class _Member[Owner: _Owner]:
 
     def __init__(self, slots: Lock, start_owner: Callable[[str, dict[str, _Backoff]], Owner]) -> None:
         self._group, self._service, self._start_owner = slots.name, slots._service, start_owner
+        self._slot_ttl = min(slots._options.ttl, MAX_SLOT_TTL)
+        self.slots = slots._with_options(ttl=self._slot_ttl)
         self._names: frozenset[str] = frozenset()
         self._has_names = False
+        self._names_expire_at = math.inf
+        # The end of the last time that it sat out for its failures.
+        self._sits_out_until = -math.inf
+        self._sits_out = False
         # From the oldest to the newest.
         self._owners: dict[str, Owner] = {}
         # Those that were stopped, and whose work may still run.
@@ -123,7 +161,7 @@ class _Member[Owner: _Owner]:
                 raise
             logger.warning("keeping the last names of the group %r: %s", self._group, message(error))
 
-    def set_names(self, given: Any) -> None:
+    def set_names(self, given: Any, *, expires: bool) -> None:
         if isinstance(given, str):
             raise TypeError("names must be a list of names, not one string")
         names = frozenset(given)
@@ -132,6 +170,8 @@ class _Member[Owner: _Owner]:
         for name in self._names - names:
             self._backoffs.pop(name, None)
         self._names, self._has_names = names, True
+        if expires:
+            self._names_expire_at = clock() + PAUSE + self._slot_ttl
 
     @contextmanager
     def balancing(self) -> Iterator[None]:
@@ -143,12 +183,33 @@ class _Member[Owner: _Owner]:
             logger.warning("could not balance the group %r: %s", self._group, message(error))
 
     def request_quota(self, slot: Lease) -> int | None:
-        return self._service.share(slot.name, len(self._names), 0, ()).quota
+        self._decide_whether_to_sit_out()
+        return self._service.share(ShareRequest(slot.name, len(self._names), 0, (), self._sits_out)).quota
 
     def request_free(self, slot: Lease) -> Collection[str]:
         pausing = (name for name, backoff in self._backoffs.copy().items() if clock() < backoff.until)
         others = self._names.difference(self._owners, pausing)
-        return self._service.share(slot.name, len(self._names), len(self._owners), others).free
+        request = ShareRequest(slot.name, len(self._names), len(self._owners), others, self._sits_out)
+        return self._service.share(request).free
+
+    def _decide_whether_to_sit_out(self) -> None:
+        """A member that sits out keeps its fences, and takes free ones. The others leave no room for it."""
+        now = clock()
+        # After it has sat out, the others need time to give it fences again.
+        if now > self._sits_out_until + self._slot_ttl and self._has_only_failing_work():
+            self._sits_out_until = now + SIT_OUT_TTLS * self._slot_ttl
+        has_old_names = now > self._names_expire_at
+        sits_out = has_old_names or now < self._sits_out_until
+        if sits_out and not self._sits_out:
+            cause = "its names are out of date" if has_old_names else "all its work fails"
+            logger.warning("this member leaves its part of the group %r to others: %s", self._group, cause)
+        self._sits_out = sits_out
+
+    def _has_only_failing_work(self) -> bool:
+        """Whether the pause of one fence has grown to a ttl, and no other fence is served."""
+        pauses = (backoff.pause for backoff in self._backoffs.copy().values() if clock() < backoff.until)
+        is_serving = any(owner.has_fence() and not owner.is_retry() for owner in self._owners.copy().values())
+        return not is_serving and any(pause >= self._slot_ttl for pause in pauses)
 
     def keep(self, quota: int | None) -> bool:
         """Keeps the oldest fences, and returns whether there is room for more.
@@ -184,6 +245,7 @@ class _Owner(ABC):
         # Set while the work runs, or waits for its next call.
         self._lease: Lease | None = None
         self._stopped = threading.Event()
+        self._retry_ends_at = clock() + lock._options.ttl if lock.name in backoffs else -math.inf
 
     @abstractmethod
     def is_alive(self) -> bool: ...
@@ -193,14 +255,19 @@ class _Owner(ABC):
         lease = self._lease
         return self.is_alive() and not (lease and lease._is_lost())
 
+    def is_retry(self) -> bool:
+        """Whether the last attempt has failed, and this one has not yet lasted for a ttl."""
+        return clock() < self._retry_ends_at
+
     def stop(self) -> None:
-        """The work sees a loss, but can write until it returns. If it does not return, its lease expires."""
+        """The work sees a loss, but has a ttl for its last writes. After that, its lease expires."""
         self._stopped.set()
         if lease := self._lease:
-            lease._grant.lose()
+            lease._hand_over(self._lock._options.ttl)
 
     @contextmanager
     def _working(self, lease: Lease) -> Iterator[None]:
+        lease._expect_handover()
         self._lease = lease
         try:
             yield
@@ -245,7 +312,12 @@ class _ThreadOwner(_Owner):
         return self.thread.is_alive()
 
     def _hold(self) -> None:
-        with self._logging_failure(), ExitStack() as turn_of_release, ExitStack() as block:
+        with (
+            self._logging_failure(),
+            _ending_thread(self._lock),
+            ExitStack() as turn_of_release,
+            ExitStack() as block,
+        ):
             with self._turns:
                 if self._stopped.is_set():
                     return

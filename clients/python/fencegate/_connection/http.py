@@ -137,9 +137,10 @@ class Transport:
         *,
         max_idle: int = MAX_IDLE_CONNECTIONS,
         is_per_thread: bool = False,
+        on_timeout: Callable[[Address], None] = lambda _: None,
     ) -> None:
         """is_per_thread: a thread reuses only its own connections, as gevent demands of native threads."""
-        self._max_idle = max_idle
+        self._max_idle, self._on_timeout = max_idle, on_timeout
         self._owner: Callable[[], int] = threading.get_native_id if is_per_thread else lambda: 0
         self._addresses, self.credential, self._tls = addresses, credential, tls
         self.gateway_count = len(addresses)
@@ -151,6 +152,8 @@ class Transport:
         self._next_handshake = [-math.inf for _ in addresses]
         # With the address and the owner of each, from the oldest to the newest.
         self._idle: dict[http.client.HTTPConnection, tuple[Address, int]] = {}
+        # The sockets that wait for a response.
+        self._busy: dict[socket.socket, Address] = {}
 
     def request(
         self,
@@ -225,6 +228,16 @@ class Transport:
         self._idle[connection] = address, self._owner()
         return True
 
+    def leave(self, silent: Address) -> None:
+        """If there is another gateway, the requests to this one fail now, and their retries go there."""
+        if all(address == silent for address in self._addresses):
+            return
+        if self._addresses[place := self._place] == silent:
+            self._move_on(place)
+        for busy, address in self._busy.copy().items():
+            if address == silent:
+                _cut(busy)
+
     def close(self) -> None:
         self._close_idle(list(self._idle))
 
@@ -255,6 +268,8 @@ class Transport:
         on_send: Callable[[Callable[[], None]], None] | None,
     ) -> Answer:
         connection = self._reuse(address) or self._connect(address, timeout)
+        busy = connection.sock
+        self._busy[busy] = address
         try:
             connection.sock.settimeout(timeout)
             if on_send:
@@ -264,9 +279,13 @@ class Transport:
                 connection.request(*request)
             response = connection.getresponse()
             content = response.read()
-        except BaseException:
+        except BaseException as error:
             connection.close()
+            if isinstance(error, TimeoutError):
+                self._on_timeout(address)
             raise
+        finally:
+            del self._busy[busy]
         if response.isclosed() and not response.will_close:
             self._idle[connection] = address, self._owner()
             self._close_idle(list(self._idle)[: -self._max_idle])
@@ -296,6 +315,8 @@ class Transport:
         except ssl.SSLCertVerificationError:
             raise
         except OSError as error:
+            if isinstance(error, TimeoutError):
+                self._on_timeout(address)
             raise NotSent(str(error)) from None
         return connection
 

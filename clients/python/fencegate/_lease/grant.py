@@ -66,6 +66,8 @@ class Grant(ABC):
     state = State.HELD
     # The end of `max_hold`.
     limit = math.inf
+    # Set when `share` tells the work to stop. The renewals end once the lease lasts until this time.
+    handover_ends_at: float | None = None
 
     @property
     @abstractmethod
@@ -97,7 +99,7 @@ class Grant(ABC):
         return True
 
     def may_be_lost(self) -> bool:
-        return self.state is not State.HELD or clock() >= self.limit
+        return self.state is not State.HELD or self.handover_ends_at is not None or clock() >= self.limit
 
     def lose(self) -> None:
         if self.state is State.HELD:

@@ -1,4 +1,4 @@
-"""The rows of a table that a gateway serves, under the token of one lease."""
+"""The rows of a table that a gateway serves."""
 
 import functools
 import itertools
@@ -40,7 +40,9 @@ class WrittenRows:
 
 
 class Table:
-    """A table that the gateway serves. Made by `Lease.table`. A composite key is a tuple.
+    """A table that the gateway serves. Made by `Lease.table`, or for reading by `Client.table`.
+
+    A composite key is a tuple.
 
     Each call raises LeaseLost if the token is stale. A write happens at most once, however often the client
     retries it. If the client cannot find out whether it has happened, the call raises OutcomeUnknown.
@@ -183,7 +185,7 @@ def _awaitable[**Arguments, Result](
 
 
 class AsyncTable:
-    """`Table` for asyncio. Made by `Lease.async_table`. A write whose task is cancelled may still happen."""
+    """`Table` for asyncio. Made by `async_table`. A write whose task is cancelled may still happen."""
 
     def __init__(self, send: Send, fence: str, name: str) -> None:
         self._send, self._fence, self.name = send, fence, name

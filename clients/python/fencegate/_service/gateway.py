@@ -6,7 +6,7 @@ import re
 import secrets
 import time
 import urllib.parse
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from ssl import SSLContext
 
@@ -18,14 +18,14 @@ from .._errors import BadTime, Error, GatewayError, LockHeld, NoAnswer, NotSent,
 from .._lease.grant import State, Term
 from .._lease.lease import Lease
 from .._lease.token import Token, is_token
-from .._rows.request import RowRequest, RowResponse, fence_path
+from .._rows.request import RowRequest, RowResponse, Send, fence_path
 from .._threads import PerProcess, clock
 from .database import Database
 from .holder import Holder, holder_in_status
 from .own_grant import OwnGrant
 from .renewer import MAX_CONCURRENT_RENEWALS, renewal_timeout
 from .rows import LEASE_IS_OVER, NEEDS_RENEWAL, RowExchange
-from .service import LONGEST_SILENCE, Advice, LockService
+from .service import LONGEST_SILENCE, Advice, LockService, ShareRequest
 from .waiter import Waiter
 
 # Of one request. Many proxies give up after a minute.
@@ -58,8 +58,13 @@ class Gateway(LockService):
         transport = functools.partial(
             Transport, addresses, credential, tls_context(trusted) if needs_tls else None
         )
-        self._requests = PerProcess(transport)
-        self._renewals = PerProcess(lambda: transport(max_idle=MAX_CONCURRENT_RENEWALS, is_per_thread=True))
+        self._requests = requests = PerProcess(transport)
+        # Only a renewal can tell a frozen gateway from a slow request, so the other requests follow it.
+        self._renewals = PerProcess(
+            lambda: transport(
+                max_idle=MAX_CONCURRENT_RENEWALS, is_per_thread=True, on_timeout=requests.get().leave
+            )
+        )
         # Each gateway gets its chance, and one that closed an idle connection gets another.
         self._tries = len(addresses) + 1
 
@@ -103,8 +108,9 @@ class Gateway(LockService):
     def holder(self, fence: str) -> Holder | None:
         return self._retry(lambda: self._request_holder(fence))
 
-    def share(self, slot: str, total: int, held: int, candidates: Collection[str]) -> Advice:
-        body = {"total": total, "held": held, "candidates": list(candidates)}
+    def share(self, request: ShareRequest) -> Advice:
+        slot, total, held, candidates, sits_out = request
+        body = {"total": total, "held": held, "candidates": list(candidates), "sits_out": sits_out}
         return self._retry(lambda: self._request_advice(slot, body))
 
     def is_current(self, fence: str, token: str) -> bool:
@@ -143,7 +149,17 @@ class Gateway(LockService):
             raise answer.error()
         return Advice(answer.body["quota"], answer.body["free"])
 
-    def request_rows(self, lease: Lease, request: RowRequest, leases: Mapping[str, Lease]) -> RowResponse:
+    def row_reader(self) -> Send:
+        def read(request: RowRequest) -> RowResponse:
+            if request.is_write:
+                raise TypeError("a write needs a lease: use lease.table in place of the client's table")
+            return self.request_rows(None, request, {})
+
+        return read
+
+    def request_rows(
+        self, lease: Lease | None, request: RowRequest, leases: Mapping[str, Lease]
+    ) -> RowResponse:
         try:
             return RowExchange(self._requests.get(), lease, request, leases).run()
         except NoAnswer:

@@ -168,7 +168,7 @@ class Renewer:
                 logger.warning("the lock %r ends: its lease was garbage collected; %s", grant.name, remedy)
             elif clock() >= grant.limit:
                 logger.error("the lock %r is no longer renewed: it was held for max_hold", grant.name)
-            else:
+            elif grant.handover_ends_at is None or max(grant.deadline, clock()) < grant.handover_ends_at:
                 return True
         self.remove(grant)
         return False

@@ -41,12 +41,15 @@ NEEDS_RENEWAL = [reason.problem for reason in REASONS if not reason.is_final]
 
 class RowExchange:
     def __init__(
-        self, transport: Transport, lease: Lease, request: RowRequest, leases: Mapping[str, Lease]
+        self, transport: Transport, lease: Lease | None, request: RowRequest, leases: Mapping[str, Lease]
     ) -> None:
-        """leases: for a transaction, the lease of each fence whose token is in the body."""
+        """lease: None only for a read without a token.
+
+        leases: for a transaction, the lease of each fence whose token is in the body.
+        """
         self._transport, self._lease, self._request = transport, lease, request
         self._by_fence = leases
-        self._leases = (lease, *leases.values())
+        self._leases = (lease, *leases.values()) if lease else ()
         self._headers = dict(request.headers)
         if request.is_write:
             self._headers["Idempotency-Key"] = secrets.token_hex(16)
@@ -63,8 +66,8 @@ class RowExchange:
         except LeaseLost, AlreadyCompleted:
             raise
         except Error as error:
-            if self._doubts:
-                raise self._outcome_unknown(error) from error
+            if self._lease and self._doubts:
+                raise self._outcome_unknown(self._lease, error) from error
             for lease in self._leases:
                 if isinstance(error, NoAnswer) and lease.lost:
                     raise lease._loss() from error
@@ -92,8 +95,7 @@ class RowExchange:
         """Returns whether another attempt may help."""
         if not isinstance(error, GatewayError) or error.problem is None:
             return isinstance(error, NoAnswer)
-        if error.problem in NEEDS_RENEWAL:
-            lease = self._refused_lease(error.details)
+        if error.problem in NEEDS_RENEWAL and (lease := self._refused_lease(error.details)):
             lease._renew_after_restart()
             if lease._is_lost() and not self._doubts:
                 raise lease._note_refusal(str(error)) from error
@@ -109,8 +111,8 @@ class RowExchange:
                 self._doubt()
                 raise answer.error() from None
             return RowResponse(value, answer.headers)
-        if answer.problem in LEASE_IS_OVER:
-            raise self._refused_lease(answer.body)._note_refusal(str(answer.body.get("detail")))
+        if answer.problem in LEASE_IS_OVER and (lease := self._refused_lease(answer.body)):
+            raise lease._note_refusal(str(answer.body.get("detail")))
         if answer.problem == "already-completed":  # Like a stale token, this rules out all attempts.
             raise AlreadyCompleted(answer.body.get("detail"))
         if answer.problem == "outcome-unknown":
@@ -119,7 +121,7 @@ class RowExchange:
             self._doubt()
         raise answer.error()
 
-    def _refused_lease(self, problem: Mapping[str, Any]) -> Lease:
+    def _refused_lease(self, problem: Mapping[str, Any]) -> Lease | None:
         """A refusal says nothing about the other leases of a transaction."""
         return self._by_fence.get(problem.get("fence", ""), self._lease)
 
@@ -133,7 +135,7 @@ class RowExchange:
                 request.method,
                 request.path,
                 ATTEMPT_TIMEOUT,
-                token=request.fence and self._lease.tokens[request.fence],
+                token=self._lease.tokens[request.fence] if self._lease and request.fence else None,
                 body=request.body,
                 headers=self._headers,
                 credential=self._credential,
@@ -147,12 +149,12 @@ class RowExchange:
         if self._request.is_write:
             self._doubts.append(may_still_commit)
 
-    def _outcome_unknown(self, cause: Error) -> OutcomeUnknown:
+    def _outcome_unknown(self, lease: Lease, cause: Error) -> OutcomeUnknown:
         remedy = UNKNOWN_OUTCOME_REMEDY if any(self._doubts) else "read the data to find out"
-        if any(self._doubts) and not self._lease._is_own():
+        if any(self._doubts) and not lease._is_own():
             remedy += ". Only the next `fencegate run` gets a new lease"
         error = OutcomeUnknown(
-            f'a write under the lock "{self._lease.name}" may have happened: {remedy}. Repeating the call '
+            f'a write under the lock "{lease.name}" may have happened: {remedy}. Repeating the call '
             f"could write twice, because each call has its own idempotency key ({cause})"
         )
         error.may_still_commit = any(self._doubts)

@@ -14,7 +14,7 @@ from .._connection.connection import REQUEST_TIMEOUT
 from .._errors import lost_answer
 from .._lease.grant import Grant, State
 from .._lease.lease import Lease, without_gateway
-from .._rows.request import RowRequest, RowResponse
+from .._rows.request import RowRequest, RowResponse, Send
 from .._threads import PerProcess, clock, in_thread, join_at_exit
 from .database import Database
 from .holder import Holder
@@ -28,6 +28,16 @@ LONGEST_SILENCE = 60.0
 # How many abandoned requests of a client wait for the end of an outage, each in a thread.
 MAX_PENDING_UNDOS = 16
 UNDO_PAUSE = 0.5
+
+
+class ShareRequest(NamedTuple):
+    """The arguments of fencegate.share."""
+
+    slot: str
+    total: int
+    held: int
+    candidates: Collection[str]
+    sits_out: bool
 
 
 class Advice(NamedTuple):
@@ -115,7 +125,7 @@ class LockService(RenewalService, ReleaseService):
         """Returns None if the fence is not held."""
 
     @abstractmethod
-    def share(self, slot: str, total: int, held: int, candidates: Collection[str]) -> Advice:
+    def share(self, request: ShareRequest) -> Advice:
         """Calls fencegate.share."""
 
     @abstractmethod
@@ -141,6 +151,10 @@ class LockService(RenewalService, ReleaseService):
 
     def request_rows(self, lease: Lease, request: RowRequest, leases: Mapping[str, Lease]) -> RowResponse:
         return without_gateway(lease, request, leases)
+
+    def row_reader(self) -> Send:
+        """Returns a function that reads rows without a lease."""
+        raise TypeError("table needs a gateway: Client(gateway=URL)")
 
     def close(self) -> None:
         if self.database:
