@@ -41,7 +41,11 @@ async function startFleet(t: TestContext, servers: Servers, size: number) {
 
   /** Waits until these workers own all of the first `total` names, in even shares. */
   async function untilEven(labels: string[], total = size): Promise<void> {
+    // Spares the 15 seconds in which a new member does not count.
+    const age = `update fencegate.current_token set granted_at = granted_at - interval '1 min'
+      where starts_with(name, $1) and granted_at > now() - interval '15 s'`
     await until(async () => {
+      await rows(age, `${group}.slot-`)
       const all = await owners()
       const counts = labels.map((label) => all.filter((owner) => owner.label === label).length)
       const sum = counts.reduce((a, b) => a + b)
@@ -297,6 +301,14 @@ describe('share', { concurrency: true }, () => {
     assert.equal(warnings.filter((text) => text.includes(fleet.group) && text.includes('no list')).length, 1)
     await worker.stop()
     assert.deepEqual(await fleet.owners(), [])
+  })
+
+  test('a member sits out while its names hang', async (t) => {
+    const warnings = warningsOf(t)
+    const fleet = await startFleet(t, postgres, 1)
+    const lists = [fleet.names]
+    fleet.join('a', stopOf, { ttl: 1000, names: () => lists.pop() ?? new Promise(() => undefined) })
+    await until(() => warnings.some((text) => text.includes(`${fleet.group}" to others: its names are`)))
   })
 
   test('after maxHold, the work goes on under a new lease', async (t) => {

@@ -491,3 +491,27 @@ test("a client without a database warns once that its lease does not guard anoth
   await locks.lock('billing', () => query().then(query))
   assert.match(warnings.join('\n'), /^a lock from a client without a database does not guard.*$/)
 })
+
+test('a client reads without a lease', async () => {
+  await locks.lock('billing', insert)
+  const invoices = locks.table('invoice', { fence: 'billing' })
+  assert.deepEqual([(await all(invoices.list())).length, await invoices.get(2)], [1, undefined])
+  await assert.rejects(invoices.delete(1), /needs a lease/)
+  assert.throws(() => locks.table('invoice', undefined as never), /needs the name of a fence/)
+  assert.throws(() => new Client(new pg.Pool()).table('invoice', { fence: 'billing' }), /needs a gateway/)
+  assert.equal(await count(), 1)
+})
+
+test('writes leave a frozen gateway when the renewals do', async (t) => {
+  const proxy = await startProxy(t, servers.GATEWAY_URL)
+  const client = new Client(undefined, { gateway: [proxy.url, servers.GATEWAY_URL] })
+  t.after(() => client.close())
+  await client.lock('billing', { ttl: 6000 }, async (lease) => {
+    proxy.swallowAll()
+    const began = Date.now()
+    // More than have a connection at a time.
+    await Promise.all(Array.from({ length: 20 }, () => insert(lease)))
+    assert.ok(Date.now() - began < 20_000)
+  })
+  assert.equal(await count(), 20)
+})

@@ -37,10 +37,12 @@ export class Owner {
   /** Undefined before the acquisition, and after the release. */
   #lease: Lease | undefined
   #hasEnded = false
+  readonly #retryEndsAt: number
 
   constructor(name: string, settings: OwnerSettings) {
     this.#name = name
     this.#settings = settings
+    this.#retryEndsAt = settings.backoffs.has(name) ? now() + settings.ttl : -Infinity
   }
 
   /** True also during the release after a failure. A new owner would retry before the pause. */
@@ -48,7 +50,12 @@ export class Owner {
     return !this.#hasEnded && !this.#lease?.ownSignal.aborted
   }
 
-  /** Tells the work to stop. It can write until it returns, or until another member has the fence. */
+  /** Whether the last attempt has failed, and this one has not yet lasted for a ttl. */
+  get isRetry(): boolean {
+    return now() < this.#retryEndsAt
+  }
+
+  /** Tells the work to stop. It has a ttl for its last writes. */
   stop(): void {
     this.#stop.abort(new DOMException(`this worker gives the lock "${this.#name}" up`, 'AbortError'))
     this.#lease?.handOver(this.#stop.signal.reason)

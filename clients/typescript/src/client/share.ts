@@ -2,6 +2,7 @@
  * Divides fences among workers. A slot of a semaphore makes this process a member of the group, and the
  * server tells each member its quota. That is only advice: the lease of each fence decides who writes.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { Semaphore } from '../connection/semaphore.ts'
 import { now, within } from '../lease/clock.ts'
 import { ignore, warn } from '../lease/errors.ts'
@@ -14,6 +15,10 @@ import { Owner, type OwnerSettings } from './owner.ts'
 const POLL_INTERVAL = 1000
 /** How many acquisitions run at once, so that a member with many fences does not delay its own renewals. */
 const MAX_ACQUISITIONS = 4
+/** A dead member counts for half of its slot's ttl, so a long ttl must not apply to the slot. */
+export const MAX_SLOT_TTL = 30_000
+/** After all its work has failed, a member sits out for this many of its slot's ttls. */
+const SIT_OUT_TTLS = 10
 
 type NameList = readonly string[] | ReadonlySet<string>
 
@@ -25,6 +30,7 @@ export interface Group extends Omit<OwnerSettings, 'acquisitions' | 'backoffs'> 
   names: SharedNames
   /** Acquires a slot. */
   election: Election
+  slotTtl: number
   provider: Pick<LeaseProvider, 'share'>
   signal: AbortSignal | undefined
 }
@@ -34,6 +40,10 @@ export class Member {
   readonly #settings: OwnerSettings
   readonly #waiter: Waiter
   #names = new Set<string>()
+  #namesExpireAt = Infinity
+  /** The end of the last time that it sat out for its failures. */
+  #sitsOutUntil = -Infinity
+  #sitsOut = false
   /** Those that count toward the quota, from the oldest to the newest. */
   readonly #owners = new Map<string, Owner>()
   /** The ends of all owners, also of those that were told to stop. */
@@ -50,14 +60,18 @@ export class Member {
   /** Returns after the signal was aborted. */
   async run(): Promise<void> {
     const { election, signal, ttl } = this.#group
+    const leaving = new AbortController()
     try {
       signal?.throwIfAborted()
       await this.#readNames()
+      // This ends with the error of an abort.
+      this.#followNames(leaving.signal).catch(ignore)
       // The member keeps its fences while it replaces a lost slot.
       for (let slot; (slot = await campaign(election, signal));) await this.#takePart(slot)
     } catch (error) {
       if (!signal?.aborted) throw error
     } finally {
+      leaving.abort()
       // The slot is already released, so the other members have room for each fence that becomes free.
       for (const owner of this.#owners.values()) owner.stop()
       await within<unknown>(ttl, Promise.all(this.#running), ignore)
@@ -65,15 +79,9 @@ export class Member {
   }
 
   async #takePart(slot: Lease): Promise<void> {
-    const { name, names, election, signal } = this.#group
+    const { name, election, signal } = this.#group
     try {
       while (slot.state === 'held') {
-        if (typeof names === 'function') {
-          await this.#attempt(
-            `could not read the names of the group "${name}", and keeps the last ones`,
-            () => this.#readNames(),
-          )
-        }
         await this.#attempt(
           `could not balance the group "${name}"`,
           () => this.#balance(slot),
@@ -103,15 +111,50 @@ export class Member {
     }
   }
 
+  /** Runs beside the polls, so that the member notices if the function hangs. */
+  async #followNames(signal: AbortSignal): Promise<void> {
+    const { name, names } = this.#group
+    const warning = `could not read the names of the group "${name}", and keeps the last ones`
+    while (typeof names === 'function') {
+      await sleep(POLL_INTERVAL, undefined, { signal })
+      await this.#attempt(warning, () => this.#readNames())
+    }
+  }
+
   async #readNames(): Promise<void> {
-    const { names } = this.#group
+    const { names, slotTtl } = this.#group
     const given = typeof names === 'function' ? names() : names
     this.#names = nameSet(await this.#waiter.unlessAborted(Promise.resolve(given)))
+    if (typeof names === 'function') this.#namesExpireAt = now() + POLL_INTERVAL + slotTtl
+  }
+
+  /** A member that sits out keeps its fences, and takes free ones. The others leave no room for it. */
+  #decideWhetherToSitOut(): void {
+    const { name, slotTtl } = this.#group
+    // After it has sat out, the others need time to give it fences again.
+    if (now() > this.#sitsOutUntil + slotTtl && this.#hasOnlyFailingWork()) {
+      this.#sitsOutUntil = now() + SIT_OUT_TTLS * slotTtl
+    }
+    const hasOldNames = now() > this.#namesExpireAt
+    const sitsOut = hasOldNames || now() < this.#sitsOutUntil
+    if (sitsOut && !this.#sitsOut) {
+      const cause = hasOldNames ? 'its names are out of date' : 'all its work fails'
+      warn(`this member leaves its part of the group "${name}" to others: ${cause}`)
+    }
+    this.#sitsOut = sitsOut
+  }
+
+  /** Whether the pause of one fence has grown to a ttl, and no other fence is served. */
+  #hasOnlyFailingWork(): boolean {
+    const isServing = [...this.#owners.values()].some((owner) => owner.isActive && !owner.isRetry)
+    const backoffs = [...this.#settings.backoffs.values()]
+    return !isServing && backoffs.some(({ pause, until }) => pause >= this.#group.slotTtl && now() < until)
   }
 
   async #balance(slot: Lease): Promise<void> {
+    this.#decideWhetherToSitOut()
     const advise = (held: number, candidates: readonly string[]) => {
-      const request = { slot: slot.name, total: this.#names.size, held, candidates }
+      const request = { slot: slot.name, total: this.#names.size, held, candidates, sitsOut: this.#sitsOut }
       return this.#waiter.unlessAborted(this.#group.provider.share(request))
     }
     const { quota } = await advise(0, [])

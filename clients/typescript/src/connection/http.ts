@@ -110,6 +110,8 @@ export class Gateways {
   #renewalAnsweredAt = -Infinity
   /** The gateways whose last handshake took too long. They may only be slow, so the next one may finish. */
   readonly #slowOrigins = new Set<string>()
+  /** The requests that are under way, other than renewals, with the origin of their gateway. */
+  readonly #pending = new Map<http.ClientRequest, string>()
   /** The gateway that is asked until it fails. */
   #current = 0
   #hasAnswered = false
@@ -264,7 +266,14 @@ export class Gateways {
     try {
       const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
         const outgoing = (url.protocol === 'https:' ? https : http).request(url.origin, options, resolve)
-        const giveUp = () => outgoing.destroy(new Error('timeout'))
+        const giveUp = () => {
+          outgoing.destroy(new Error('timeout'))
+          if (lane === 'renew') this.#leave(url)
+        }
+        if (lane !== 'renew') {
+          this.#pending.set(outgoing, url.origin)
+          outgoing.once('close', () => this.#pending.delete(outgoing))
+        }
         outgoing.on('error', reject).once('socket', (socket) => {
           // After an early response, the request no longer listens for the errors of its socket.
           surviveErrors(socket)
@@ -304,6 +313,17 @@ export class Gateways {
       throw failure
     } finally {
       timers.forEach(clearTimeout)
+    }
+  }
+
+  /**
+   * Only a renewal can tell a frozen gateway from a slow request, so the other requests follow it. If there
+   * is another gateway, they fail now, and their retries go there.
+   */
+  #leave({ origin }: URL): void {
+    if (this.#urls.every((url) => url.origin === origin)) return
+    for (const [request, target] of this.#pending) {
+      if (target === origin) request.destroy(new Error('a renewal has timed out'))
     }
   }
 

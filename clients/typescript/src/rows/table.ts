@@ -1,4 +1,4 @@
-/** The rows of a table that a gateway serves, under the token of one lease. */
+/** The rows of a table that a gateway serves. */
 import { fencePath, type RowRequest, type RowResponse, type Send } from './request.ts'
 import { toJson, toText, type Decimal, type KeyValue } from './values.ts'
 
@@ -56,7 +56,7 @@ export interface WrittenRows<Row> {
 }
 
 /**
- * A table that the gateway serves. Made by `lease.table`.
+ * A table that the gateway serves. Made by `lease.table`, or for reading by `client.table`.
  *
  * Each call throws LeaseLost if the token is stale. A write happens at most once, however often the client
  * retries it. If the client cannot find out whether it has happened, the call throws OutcomeUnknown.
@@ -67,8 +67,8 @@ export class Table<Row extends object = Record<string, unknown>> {
   readonly #fence: string
 
   /** @internal */
-  constructor(send: Send, fence: string, token: string, name: string) {
-    this.#send = (request) => send({ ...request, token })
+  constructor(send: Send, fence: string, name: string) {
+    this.#send = send
     this.#fence = fence
     this.name = name
   }

@@ -61,6 +61,7 @@ export interface ShareRequest {
   total: number
   held: number
   candidates: readonly string[]
+  sitsOut: boolean
 }
 
 export interface ShareAdvice {

@@ -91,7 +91,8 @@ export class GatewayLeases implements LeaseProvider {
     }
   }
 
-  async share({ slot, ...body }: ShareRequest): Promise<ShareAdvice> {
+  async share({ slot, total, held, candidates, sitsOut }: ShareRequest): Promise<ShareAdvice> {
+    const body = { total, held, candidates, sits_out: sitsOut }
     const request = { method: 'POST', path: `${pathOf(slot)}/share`, body, timeout: REQUEST_TIMEOUT }
     const response = await this.#gateways.repeat(() => ({ ...request, lane: 'acquire' }))
     return response.body as unknown as ShareAdvice

@@ -56,7 +56,7 @@ const LEFT_OPEN = `select max(fencegate.left_open(fence, token, waits_for_reader
   from unnest($1::text::text[], $2::text::text[]) held(fence, token)`
 
 const SHARE = `select to_json(advice)::text
-  from fencegate.share($1, $2::text::int, $3::text::int, $4::text::text[]) advice`
+  from fencegate.share($1, $2::text::int, $3::text::int, $4::text::text[], $5::text::boolean) advice`
 
 const END_RUN = `select verdict, reason, detail, current_setting('synchronous_standby_names')
   from fencegate.end_run($1, $2,
@@ -256,8 +256,8 @@ export class PostgresLeases implements LeaseProvider {
     return typeof row[0] === 'string' ? holderIn(JSON.parse(row[0]) as FenceStatus) : undefined
   }
 
-  async share({ slot, total, held, candidates }: ShareRequest): Promise<ShareAdvice> {
-    const values = [slot, String(total), String(held), arrayOf(candidates)]
+  async share({ slot, total, held, candidates, sitsOut }: ShareRequest): Promise<ShareAdvice> {
+    const values = [slot, String(total), String(held), arrayOf(candidates), String(sitsOut)]
     const { row } = await this.#connections.queryWithRetry({ text: SHARE, values, lane: 'acquire' })
     return JSON.parse(String(row[0])) as ShareAdvice
   }

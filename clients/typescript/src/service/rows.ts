@@ -11,8 +11,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { GatewayError, type Gateways, type Request } from '../connection/http.ts'
 import { now } from '../lease/clock.ts'
 import { AlreadyCompleted, LeaseLost, OutcomeUnknown, SETTLE_WRITE } from '../lease/errors.ts'
-import type { Lease } from '../lease/lease.ts'
+import type { Lease, RequestRows } from '../lease/lease.ts'
 import type { RowRequest, RowResponse } from '../rows/request.ts'
+import { Table } from '../rows/table.ts'
 import { parseJson } from '../rows/values.ts'
 import { LEASE_IS_OVER, LEASE_NEEDS_RENEWAL } from './gateway.ts'
 
@@ -23,9 +24,25 @@ const RETRY_TIMEOUT = 30_000
 const FIRST_BACKOFF = 50
 const MAX_BACKOFF = 1000
 
+export type { Table }
+
+/** Returns a table whose requests have no token. */
+export function tableForReading<Row extends object>(
+  send: RequestRows,
+  fence: string,
+  name: string,
+): Table<Row> {
+  const read = (request: RowRequest) => {
+    if (request.method === 'GET') return send(undefined, request)
+    throw new TypeError("a write needs a lease: use lease.table in place of the client's table")
+  }
+  return new Table(read, fence, name)
+}
+
 export class RowExchange {
   readonly #gateways: Gateways
-  readonly #lease: Lease
+  /** Undefined only for a read without a token. */
+  readonly #lease: Lease | undefined
   /** The leases of a transaction, by fence. */
   readonly #byFence: ReadonlyMap<string, Lease> | undefined
   readonly #leases: readonly Lease[]
@@ -37,7 +54,7 @@ export class RowExchange {
 
   constructor(
     gateways: Gateways,
-    lease: Lease,
+    lease: Lease | undefined,
     { envelopeDepth, ...request }: RowRequest,
     leases: ReadonlyMap<string, Lease> | undefined,
     alwaysDecimal: boolean,
@@ -45,7 +62,7 @@ export class RowExchange {
     this.#gateways = gateways
     this.#lease = lease
     this.#byFence = leases
-    this.#leases = [...new Set(leases?.values() ?? [lease])]
+    this.#leases = [...new Set(leases?.values() ?? (lease ? [lease] : []))]
     this.#parse = (text) => parseJson(text, alwaysDecimal, envelopeDepth)
     this.#isWrite = request.method !== 'GET'
     const headers = { ...request.headers, ...(this.#isWrite && { 'Idempotency-Key': randomUUID() }) }
@@ -65,14 +82,14 @@ export class RowExchange {
         if (!(error instanceof GatewayError)) throw error
         // A refusal says nothing about the other leases of a transaction.
         const refused = this.#byFence?.get(error.details['fence'] as string) ?? this.#lease
-        if (LEASE_IS_OVER.includes(error.problem ?? '')) throw refused.lose(error)
+        if (refused && LEASE_IS_OVER.includes(error.problem ?? '')) throw refused.lose(error)
         // Like a stale token, this rules out all attempts.
-        if (error.problem === 'already-completed') throw new AlreadyCompleted(refused.name, error)
+        if (refused && error.problem === 'already-completed') throw new AlreadyCompleted(refused.name, error)
         if (this.#isWrite && error.mayHaveRun) this.#doubts.push(error)
         giveUp = Math.min(giveUp, now() + RETRY_TIMEOUT)
         const pause = Math.max(backoff, error.retryAfter)
         if (!isTransient(error) || lateRetries === 0 || now() + pause > giveUp) throw this.#giveUp(error)
-        if (LEASE_NEEDS_RENEWAL.includes(error.problem ?? '')) await refused.renew()
+        if (LEASE_NEEDS_RENEWAL.includes(error.problem ?? '')) await refused?.renew()
         await sleep(pause)
       }
       if (this.#leases.some((lease) => lease.mayBeLost)) lateRetries--
@@ -89,6 +106,7 @@ export class RowExchange {
 
   /** Returns the error for the caller. */
   #giveUp(last: GatewayError): Error {
+    if (!this.#lease) return last
     const lost = this.#leases.find((lease) => lease.mayBeLost)
     const lock = `the lock "${(lost ?? this.#lease).name}"`
     if (this.#doubts.length === 0 && !isTransient(last)) return last
