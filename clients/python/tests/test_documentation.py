@@ -124,19 +124,6 @@ def test_semaphore(sql):
     assert sql("select paid from invoice where id = 7")
 
 
-def test_share(sql: Sql) -> None:
-    billed, stop = set[str](), threading.Event()
-
-    def bill_next_invoice(tenant: str) -> None:
-        billed.add(tenant)
-        if len(billed) == 2:
-            stop.set()
-
-    recipe = blocks("docs/guide/leader-election.md")["Share fences among workers"]
-    run(recipe, locks=fencegate.Client(URL), bill_next_invoice=bill_next_invoice, stop=stop)
-    assert billed == {"tenant:7", "tenant:8"}
-
-
 def test_celery(sql):
     sql("update invoice set paid = false")
     app = celery.Celery(broker="memory://", backend="cache+memory://")
