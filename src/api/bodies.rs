@@ -475,6 +475,9 @@ pub struct ServerHealth {
     /// What fails without the server, and what still works. It is absent while the server is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub impact: Option<String>,
+    /// Whether the database responds, but lacks fencegate's tables or has old ones. It is absent otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_migration: bool,
 }
 
 impl From<Fence> for FenceInfo {

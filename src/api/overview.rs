@@ -57,8 +57,8 @@ pub struct Overview {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_refusal: Option<TableRefusalInfo>,
     /// The latest write that each protected table has refused, however long ago, newest first. A refusal can
-    /// be missing if that of another table has followed it within seconds, or while no gateway ran. `search`
-    /// matches a table's name or its fences, and `prefix` does not apply. Absent if there are none.
+    /// be missing if those of eight other tables have followed it within seconds, or while no gateway ran.
+    /// `search` matches a table's name or its fences, and `prefix` does not apply. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub table_refusals: Vec<TableRefusalInfo>,
     /// The jobs, overdue and failed ones first. Null unless the database is Postgres.
@@ -81,7 +81,7 @@ pub struct Overview {
     /// Like `troubles`, but only for leases, so that refused writes do not push them out. Absent if there are
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub troubled_leases: Vec<TroubleInfo>,
+    pub troubled_leases: Vec<TroubledLeaseInfo>,
     /// The newest refused write of each fence in the last 24 hours, newest first. Writes that a table in
     /// report mode has accepted come last. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -108,7 +108,7 @@ pub struct TableRefusalInfo {
     pub table: Option<String>,
     /// The table's fence; null if a column names the fence of each row, and in optional mode.
     pub fence: Option<String>,
-    /// `stale`, `not-renewed`, `missing` or `truncate`.
+    /// `stale`, `other-fence`, `not-renewed`, `missing` or `truncate`.
     pub reason: String,
     /// The fences whose jobs under `fencegate run` were running with a lost lease at that time, so that the
     /// write may have been theirs. Absent if there are none, or if the table has a `fence`.
@@ -152,6 +152,29 @@ pub struct TroubleInfo {
     pub trouble: String,
 }
 
+/// The newest lease of a fence that has ended badly.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(ToSchema))]
+pub struct TroubledLeaseInfo {
+    /// The fence.
+    pub fence: String,
+    /// When the lease ended, as RFC 3339.
+    pub at: Option<String>,
+    /// `failed`, `expired` or `forced`.
+    pub trouble: String,
+    /// The label of its holder.
+    #[serde(default)]
+    pub label: String,
+    /// The exit code of its job, if that reported one.
+    pub exit_code: Option<i32>,
+    /// When another client acquired the fence after the expiry, as RFC 3339.
+    pub taken_over_at: Option<String>,
+    /// Who released it by force.
+    pub forced_by: Option<String>,
+    /// The reason for the forced release.
+    pub force_reason: Option<String>,
+}
+
 impl Overview {
     /// Reads up to `limit` entries of each list from the database. The future `servers` checks the servers'
     /// health at the same time. The refusals of tables are not limited: see
@@ -187,7 +210,7 @@ impl Overview {
             held_count: holders.total,
             fences: holders.first.into_iter().map(FenceInfo::from).collect(),
             troubles: newest_troubles(&troubles, &refusals, limit),
-            troubled_leases: troubles.into_iter().map(TroubleInfo::from).collect(),
+            troubled_leases: troubles.into_iter().map(TroubledLeaseInfo::from).collect(),
             refusals: refusals.into_iter().map(RejectionInfo::from).collect(),
             ..Self::default()
         })
@@ -303,6 +326,7 @@ pub fn describe_servers(
         impact: problem.is_some().then(|| impact.into()),
         problem,
         down_since: None,
+        needs_migration: false,
     };
     let mut servers = vec![server(
         "database",
@@ -337,12 +361,17 @@ impl From<JobStatus> for JobInfo {
     }
 }
 
-impl From<TroubledFence> for TroubleInfo {
+impl From<TroubledFence> for TroubledLeaseInfo {
     fn from(troubled: TroubledFence) -> Self {
         Self {
             fence: troubled.fence.to_string(),
             at: rfc3339(troubled.at),
             trouble: troubled.trouble,
+            label: troubled.label,
+            exit_code: troubled.exit_code,
+            taken_over_at: troubled.taken_over_at.and_then(rfc3339),
+            forced_by: troubled.forced_by,
+            force_reason: troubled.force_reason,
         }
     }
 }

@@ -136,4 +136,14 @@ pub struct TroubledFence {
     pub at: OffsetDateTime,
     /// How its lease has ended: `failed`, `expired` or `forced`.
     pub trouble: String,
+    /// The label of that lease's holder.
+    pub label: String,
+    /// See [`Holding::exit_code`].
+    pub exit_code: Option<i32>,
+    /// See [`Holding::taken_over_at`].
+    pub taken_over_at: Option<OffsetDateTime>,
+    /// See [`Holding::forced_by`].
+    pub forced_by: Option<String>,
+    /// See [`Holding::force_reason`].
+    pub force_reason: Option<String>,
 }

@@ -14,7 +14,8 @@ pub struct NameFilter {
     pub prefixes: Vec<String>,
     /// Exact names of fences.
     pub names: Vec<String>,
-    /// Text that the name must contain. The case of ASCII letters does not matter.
+    /// Text that the name must contain. The case of ASCII letters does not matter. In the lists of holders,
+    /// troubled leases and rejections, it may also be in the label or the client.
     pub search: String,
 }
 
@@ -73,7 +74,7 @@ pub struct TableRefusal {
     pub table: Option<String>,
     /// The fence that guards the whole table, if it has one.
     pub fence: Option<String>,
-    /// `stale`, `not-renewed`, `missing` or `truncate`.
+    /// `stale`, `other-fence`, `not-renewed`, `missing` or `truncate`.
     pub reason: String,
     /// The fences whose jobs were running with a lost lease at that time.
     pub lost_fences: Vec<String>,

@@ -19,9 +19,12 @@ use crate::{
     types::name::FenceName,
 };
 
-/// The condition of a [`NameFilter`].
-const MATCHES: &str =
-    r#"(name ^@ any ($1) or name = any ($2)) and strpos(lower(name), lower($3 collate "C")) > 0"#;
+/// Returns the condition of a [`NameFilter`], which searches these columns.
+fn matches(columns: &[&str]) -> String {
+    let contains = |column| format!(r#"strpos(lower({column} collate "C"), lower($3 collate "C")) > 0"#);
+    let search = Vec::from_iter(columns.iter().map(contains)).join(" or ");
+    format!("(name ^@ any ($1) or name = any ($2)) and ({search})")
+}
 
 /// Binds the filter to `$1`, `$2` and `$3`, and the limit to `$4`.
 fn filtered<'q>(query: &str, filter: &'q NameFilter, limit: u32) -> PgQuery<'q> {
@@ -44,8 +47,9 @@ pub(super) async fn search(
         Some(false) => "not held",
         None => "true",
     };
+    let matches = matches(&["name"]);
     let query = select_fences(&format!(
-        "{state} and {MATCHES} and name > $5 order by name limit $4"
+        "{state} and {matches} and name > $5 order by name limit $4"
     ));
     let rows = database::rows(pool, || filtered(&query, filter, limit).bind(after));
     rows.await?.iter().map(read_fence).collect()
@@ -57,8 +61,9 @@ pub(super) async fn longest_held(
     awaited: &[String],
     limit: u32,
 ) -> Result<Listing<Fence>, Error> {
+    let matches = matches(&["name", "label"]);
     let in_use = select_fences(&format!(
-        "(held or reserved_until > fencegate.clock()) and {MATCHES}"
+        "(held or reserved_until > fencegate.clock()) and {matches}"
     ));
     let query = format!(
         "select *, count(*) filter (where held) over () as total from ({in_use}) in_use
@@ -76,8 +81,9 @@ pub(super) async fn jobs_without_token(
     filter: &NameFilter,
     limit: u32,
 ) -> Result<Vec<FenceName>, Error> {
+    let matches = matches(&["name"]);
     let query =
-        format!("select name from fencegate.jobs_without_token() where {MATCHES} order by name limit $4");
+        format!("select name from fencegate.jobs_without_token() where {matches} order by name limit $4");
     let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
     rows.iter().map(|row| read_name(row, "name")).collect()
 }
@@ -98,9 +104,16 @@ pub(super) async fn troubled(
     filter: &NameFilter,
     limit: u32,
 ) -> Result<Vec<TroubledFence>, Error> {
+    let matches = matches(&["name", "label"]);
+    // The inner sort lets Postgres stop its lookups in the history at the limit.
     let query = format!(
-        r#"select * from (select name collate "C", at, trouble from fencegate.troubled_leases()) lease
-            where {MATCHES} order by at desc limit $4"#
+        r#"select *
+             from (select name collate "C", at, trouble from fencegate.troubled_leases() order by at desc) lease
+             left join lateral (
+                 select label, exit_code, taken_over_at, forced_by, force_reason from fencegate.history h
+                  where h.fence = lease.name and h.outcome = lease.trouble
+                  order by h.ended_at desc limit 1) h on true
+            where {matches} order by at desc limit $4"#
     );
     let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
     let read = |row: &PgRow| {
@@ -108,6 +121,11 @@ pub(super) async fn troubled(
             fence: read_name(row, "name")?,
             at: row.try_get::<Timestamp, _>("at")?.0,
             trouble: row.try_get("trouble")?,
+            label: row.try_get::<Option<_>, _>("label")?.unwrap_or_default(),
+            exit_code: row.try_get("exit_code")?,
+            taken_over_at: read_time(row, "taken_over_at")?,
+            forced_by: row.try_get("forced_by")?,
+            force_reason: row.try_get("force_reason")?,
         })
     };
     rows.iter().map(read).collect()
@@ -118,11 +136,12 @@ pub(super) async fn recent_rejections(
     filter: &NameFilter,
     limit: u32,
 ) -> Result<Vec<StoredRejection>, Error> {
+    let matches = matches(&["name", "client"]);
     let query = format!(
         "select *, (extract(epoch from late) * 1000)::bigint as late_ms
            from (select distinct on (name) *
                    from (select *, fence as name from fencegate.rejections order by id desc limit 5000) newest
-                  where at > fencegate.clock() - interval '24 hours' and name <> '' and {MATCHES}
+                  where at > fencegate.clock() - interval '24 hours' and name <> '' and {matches}
                   order by name, source = 'report', id desc) of_each_fence
           order by source = 'report', at desc limit $4"
     );

@@ -25,12 +25,18 @@ const TROUBLE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 const FENCES: &str = select_fences!("");
 
-/// The condition of a [`NameFilter`].
-const MATCHES: &str = "(exists (select 1 from json_each($1) where substr(name, 1, length(value)) = value)
-                        or name in (select value from json_each($2)))
-                       and instr(lower(name), lower($3)) > 0";
-
 const IS_HELD: &str = "(holder is not null and server_run = $5 and coalesce(expires_at > $6, true))";
+
+/// Returns the condition of a [`NameFilter`], which searches these columns.
+fn matches(columns: &[&str]) -> String {
+    let contains = |column| format!("instr(lower({column}), lower($3)) > 0");
+    let search = Vec::from_iter(columns.iter().map(contains)).join(" or ");
+    format!(
+        "(exists (select 1 from json_each($1) where substr(name, 1, length(value)) = value)
+          or name in (select value from json_each($2)))
+         and ({search})"
+    )
+}
 
 /// Binds the filter to `$1`, `$2` and `$3`, the limit to `$4`, the file's run to `$5`, and its clock to `$6`.
 fn filtered<'q>(
@@ -60,7 +66,8 @@ pub(super) async fn search(
         Some(false) => format!("where granted_at is not null and not {IS_HELD}"),
         None => "where granted_at is not null".into(),
     };
-    let query = format!("{FENCES} {state} and {MATCHES} and name > $7 order by name limit $4");
+    let matches = matches(&["name"]);
+    let query = format!("{FENCES} {state} and {matches} and name > $7 order by name limit $4");
     let query = filtered(query, file, filter, limit).bind(after);
     let rows = query.fetch_all(file.pool()).await?;
     rows.iter()
@@ -74,11 +81,12 @@ pub(super) async fn longest_held(
     awaited: &[String],
     limit: u32,
 ) -> Result<Listing<Fence>, Error> {
+    let matches = matches(&["name", "label"]);
     let query = format!(
         "select *, sum({IS_HELD}) over () as total from ({FENCES})
           where name in (select name from current_token indexed by current_token_held where {IS_HELD}
                          union all select fence from reservation where until > $7)
-            and {MATCHES}
+            and {matches}
           order by {IS_HELD} desc, name in (select value from json_each($8)) desc, granted_at, name limit $4"
     );
     let query = filtered(query, file, filter, limit)
@@ -98,17 +106,21 @@ pub(super) async fn troubled(
     filter: &NameFilter,
     limit: u32,
 ) -> Result<Vec<TroubledFence>, Error> {
+    let matches = matches(&["name", "label"]);
     // Beside `max`, SQLite returns the other columns of the row that has it.
     let query = format!(
-        "select name as fence, max(at) as newest, trouble
-           from (select fence as name, ended_at as at, outcome as trouble from history
+        "select name as fence, max(at) as newest, *
+           from (select fence as name, ended_at as at, outcome as trouble, label, exit_code, taken_over_at,
+                        forced_by, force_reason
+                   from history left join history_force using (id)
                   where outcome <> 'released' and ended_at > $7
                  union all
-                 select name, expires_at + $8, 'expired' from current_token indexed by current_token_held
+                 select name, expires_at + $8, 'expired', label, null, null, null, null
+                   from current_token indexed by current_token_held
                   where holder is not null and server_run = $5 and expires_at <= $6
                     and not exists (select 1 from scheduled_run r
                                      where r.fence = name and r.holder = current_token.holder))
-          where at > $7 and {MATCHES}
+          where at > $7 and {matches}
           group by name order by newest desc limit $4"
     );
     let rows = filtered(query, file, filter, limit)
@@ -117,10 +129,16 @@ pub(super) async fn troubled(
         .fetch_all(file.pool())
         .await?;
     let troubled = |row: &SqliteRow| {
+        let taken_over_at: Option<i64> = row.try_get("taken_over_at")?;
         Ok(TroubledFence {
             fence: read_name(row)?,
             at: read_time(row.try_get("newest")?)?,
             trouble: row.try_get("trouble")?,
+            label: row.try_get("label")?,
+            exit_code: row.try_get("exit_code")?,
+            taken_over_at: taken_over_at.map(read_time).transpose()?,
+            forced_by: row.try_get("forced_by")?,
+            force_reason: row.try_get("force_reason")?,
         })
     };
     rows.iter().map(troubled).collect()
@@ -131,10 +149,11 @@ pub(super) async fn recent_rejections(
     filter: &NameFilter,
     limit: u32,
 ) -> Result<Vec<StoredRejection>, Error> {
+    let matches = matches(&["name", "client"]);
     let query = format!(
         "select * from rejection left join rejection_key using (id)
-          where id in (select max(id) from (select id, fence as name from rejection where at > $7)
-                        where {MATCHES} group by name)
+          where id in (select max(id) from (select id, fence as name, client from rejection where at > $7)
+                        where {matches} group by name)
           order by at desc limit $4"
     );
     let query = filtered(query, file, filter, limit).bind(now() - milliseconds(TROUBLE_PERIOD));

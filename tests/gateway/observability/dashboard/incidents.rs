@@ -136,7 +136,7 @@ async fn each_table_has_its_refusal_in_order_of_time_and_the_job_links_to_it() {
     browser.shows("Latest refusal at").await;
     assert_eq!(names("Refused writes").await, ["public.account"]);
     browser.enter("search", "no such name").await;
-    browser.shows("No name in this list").await;
+    browser.shows("No name or holder in this list").await;
     browser.shows(TABLES_NOTE).await;
 }
 
@@ -275,4 +275,63 @@ async fn times_of_earlier_days_have_seconds() {
     let is_cut_off =
         "const axis = document.querySelector('.axis'); return axis.scrollWidth > axis.clientWidth";
     assert_eq!(browser.run(is_cut_off).await, false);
+}
+
+#[tokio::test]
+async fn open_overview_follows_a_takeover_and_finds_a_worker() {
+    let backends = [GatewayBackend::sqlite().await, GatewayBackend::postgres().await];
+    let browser = Browser::open(&backends[0].client().await).await;
+    for backend in &backends {
+        let client = backend.client().await;
+        let lease = |fence, label, ttl| client.lease(fence, json!({"label": label, "ttl": ttl}));
+        lease("part:1", "Worker-A", "100ms").await.expect(201);
+        lease("part:2", "worker-c", "5m").await.expect(201);
+        browser.visit(&client, "/").await;
+        browser.shows("The lease of Worker-A expired\n").await;
+        lease("part:1", "worker-b", "5m").await.expect(201);
+        browser
+            .shows("The lease of Worker-A expired. Another client took over")
+            .await;
+
+        for (search, expected) in [("worker-a", (0, 1)), ("WORKER-B", (1, 0))] {
+            browser.enter("search", search).await;
+            eventually(CONDITION_TIMEOUT, async || {
+                let held = browser.rows("Held locks").await;
+                (held.len(), browser.rows("Failed and lost leases").await.len()) == expected
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn troubles_are_drawn_without_waiting_for_their_histories() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let incidents = "select fencegate.acquire('part:' || n, '1 h', 'worker-7') from generate_series(1, 300) n;
+        update fencegate.current_token set expires_at = now();
+        select fencegate.acquire('part:1', '1 h');
+        select fencegate.record_rejections('guard', '{c}', '{part:1}', '{stale}', '{1}', '{2}', '{0}', '{1}')";
+    let browser = Browser::open(&client).await;
+    browser.shows("No lock was acquired yet.").await;
+    let delay_histories = "const original = get, delay = Promise.withResolvers();
+        window.histories = 0;
+        window.resume = delay.resolve;
+        get = async (path, query) => {
+            if (path.endsWith('/history')) { histories++; await delay.promise; }
+            return original(path, query);
+        }";
+    browser.run(delay_histories).await;
+    Session::open(&backend.store).await.must(incidents).await;
+    browser.click("//button[text()='Trouble']").await;
+    browser.shows("part:1\nwrite refused\nToken 1 refused").await;
+    let lost = browser.rows("Failed and lost leases").await;
+    assert_eq!(lost.len(), 50);
+    assert!(lost.iter().all(|row| row.contains("worker-7")), "{lost:?}");
+
+    browser.run("resume()").await;
+    browser
+        .shows("part:1\nwrite refused\nThe lease of worker-7 expired")
+        .await;
+    assert_eq!(browser.run("return histories").await, 1);
 }

@@ -9,12 +9,13 @@ mod navigation;
 use regex::Regex;
 use serde_json::{Value, json};
 use testkit::{
-    Backend, Etcd, Session,
+    Backend, Etcd, Postgres, Session,
     backend::etcd_url,
     eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{ClientsFile, assert_json},
 };
+use tokio::net::TcpListener;
 
 use self::browser::Browser;
 use crate::in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway};
@@ -73,7 +74,9 @@ async fn dashboard_follows_leases_and_refusals() {
 
     browser.click("//button[text()='Overview']").await;
     browser.enter("search", "none").await;
-    browser.shows("No name in this list contains “none”.").await;
+    browser
+        .shows("No name or holder in this list contains “none”.")
+        .await;
     browser.enter("search", "LLi").await;
     browser.click("//a[b='billing']").await;
     browser.shows("Lease\nFree").await;
@@ -363,6 +366,25 @@ async fn reader_sees_which_server_is_down_and_which_job_is_overdue() {
         gateway.client().get("/readyz").await.json()["servers"],
         Value::Null
     );
+}
+
+#[tokio::test]
+async fn database_without_the_schema_is_not_called_down() {
+    let server = Postgres::builder().start().await;
+    let (locks, store) = fencegate_gateway::open(&server.url(), None).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let clients = ClientsFile::new([("reader", json!({"*": ["read"]}))]);
+    let gateway = InProcessGateway::serve(listener, locks, store.clone(), clients.config(None));
+    let browser = Browser::open(&gateway.client()).await;
+    browser.sign_in(clients.key("reader")).await;
+    browser.shows("The database postgres is not set up").await;
+    let text = browser.text().await;
+    assert!(
+        text.contains("run `fencegate migrate`") && !text.contains("down"),
+        "{text}"
+    );
+    store.migrate().await.unwrap();
+    browser.shows("postgres is up").await;
 }
 
 #[tokio::test]

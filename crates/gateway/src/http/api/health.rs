@@ -54,6 +54,7 @@ pub(in crate::http) struct HealthState(Mutex<[Option<OffsetDateTime>; 2]>);
 /// The health of a gateway's servers: `None`, or the problem.
 pub(super) struct HealthReport {
     is_ready: bool,
+    needs_migration: bool,
     store: Option<String>,
     lock_service: Option<String>,
     down_since: [Option<OffsetDateTime>; 2],
@@ -80,6 +81,10 @@ impl Gateway {
         };
         let (store_error, mut lock_service) = tokio::join!(check_store, check_lock_service);
         let store = store_error.as_ref().map(ToString::to_string);
+        let needs_migration = matches!(
+            store_error,
+            Some(StoreError::Database(DatabaseError::NotMigrated(_)))
+        );
         let is_ready = match store_error {
             None => true,
             Some(StoreError::Database(DatabaseError::Unavailable(_))) => {
@@ -97,6 +102,7 @@ impl Gateway {
         metrics.health(store.is_none(), lock_service.is_none());
         HealthReport {
             is_ready,
+            needs_migration,
             store,
             lock_service,
             down_since,
@@ -113,9 +119,14 @@ impl Gateway {
                 "it fails the gateway's health check".to_owned()
             }
         };
-        let store = report.store.as_ref().map(redact);
+        let store = if report.needs_migration && !is_admin {
+            Some("fencegate's tables are missing or too old: run `fencegate migrate`".to_owned())
+        } else {
+            report.store.as_ref().map(redact)
+        };
         let lock_service = report.lock_service.as_ref().map(redact);
         let mut servers = overview::describe_servers(&self.locks, store, lock_service);
+        servers[0].needs_migration = report.needs_migration;
         for (server, since) in servers.iter_mut().zip(report.down_since) {
             server.down_since = since.and_then(rfc3339);
         }

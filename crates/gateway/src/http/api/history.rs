@@ -36,7 +36,8 @@ pub(super) struct TroubleQuery {
     #[serde(default)]
     #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     prefix: String,
-    /// A part of the names to list. The case of ASCII letters does not matter.
+    /// A part of the names to list, or of the label or client in an entry of `fences`, `troubled_leases` or
+    /// `refusals`. The case of ASCII letters does not matter.
     #[serde(default)]
     #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f]*$")]
     search: String,

@@ -32,8 +32,7 @@ async function loadOverview() {
     free: get('/v1/fences', { search, limit, free: true }),
     served: get('/v1/served'),
   });
-  const { refusals = [], troubled_leases: troubles = [] } = isListed('troubles') ? parts.main.body : {};
-  return { ...parts, overview: parts.main, histories: await loadHistories([...refusals, ...troubles]) };
+  return { ...parts, overview: parts.main };
 }
 
 /** A card with the rows of a list, unless that is empty or filtered out. */
@@ -47,13 +46,12 @@ function listSection({ list, title, summary, legend, rows, hasMore }) {
 }
 
 function filterBar() {
-  const label = 'Search names';
   return make('nav', {},
     Object.entries(LISTS).map(([list, text]) =>
       make('button', { 'data-list': list, 'aria-pressed': view.list === list }, text)),
     make('input', {
       id: 'search', type: 'search', class: 'right', value: view.search, maxlength: 200,
-      placeholder: label, 'aria-label': label,
+      placeholder: 'Name or holder', 'aria-label': 'Search names and holders',
     }));
 }
 
@@ -62,7 +60,7 @@ function emptySection(hasFences) {
   if (client?.readable.length === 0) {
     return frame('This key may read no fence. Sign in with a key that has the right “read”.');
   }
-  if (searchText()) return frame(`No name in this list contains “${searchText()}”.`);
+  if (searchText()) return frame(`No name or holder in this list contains “${searchText()}”.`);
   if (view.list) return frame('This list is empty.');
   if (hasFences) return frame('No lock is held, and no trouble is recorded for the last 24 hours.');
   if (!readsAllFences()) return frame('No lock that this key may read was acquired yet.');

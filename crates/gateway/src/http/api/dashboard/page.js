@@ -41,7 +41,9 @@ async function loadPage() {
     loadError = 'a request to the gateway has failed';
   }
   render();
-  if (!selectedFence && answers.main) restorePlace();
+  if (selectedFence || !answers.main) return;
+  restorePlace();
+  loadRefusedLeases();
 }
 
 function content(fence) {

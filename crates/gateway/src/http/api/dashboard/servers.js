@@ -26,21 +26,22 @@ function knownServers() {
 }
 
 const downServers = () => knownServers().filter((server) => server.problem);
+const problemText = (server) => server.needs_migration ? 'is not set up' : 'is down';
 
 function serverBadges() {
   const isOld = performance.now() - healthCheckedAt > MAX_ANSWER_AGE;
   // Green above a page that is empty or outdated would read as "all is well".
   const up = isOld || isLoading() || isOutdated() ? 'plain' : 'good';
   return [
-    knownServers().map(({ name, problem }) =>
-      problem ? badge('bad', name + ' is down') : badge(up, name + (isOld ? ' was up' : ' is up'))),
+    knownServers().map((server) => server.problem ? badge('bad', `${server.name} ${problemText(server)}`)
+      : badge(up, server.name + (isOld ? ' was up' : ' is up'))),
     !gatewayDownSince && health.status === 'draining' && badge('warn', 'the gateway is shutting down'),
   ];
 }
 
 function outageAlerts() {
   return downServers().map((server) => make('div', { class: 'alert' },
-    make('strong', { role: 'alert' }, `The ${server.role} ${server.name} is down`),
+    make('strong', { role: 'alert' }, `The ${server.role} ${server.name} ${problemText(server)}`),
     make('div', {},
       `Since ${time(server.down_since)} (${since(server.down_since, gatewayClock())}): ${server.problem}`),
     make('div', {}, server.impact)));

@@ -4,27 +4,39 @@ const TROUBLE_PERIOD = 24 * 3600 * 1000;
 const TROUBLES = { failed: 'failed', expired: 'lease expired', forced: 'forced release' };
 
 const isRecent = (at) => answeredAt - new Date(at) < TROUBLE_PERIOD;
-const incidentKey = ({ fence, at }) => JSON.stringify([fence, at]);
-const historyOf = (incident) => answers.histories.get(incidentKey(incident)) ?? [];
+const refusalKey = ({ fence, presented }) => JSON.stringify([fence, presented]);
 
-/** Returns the history of the fence of each incident. It is requested only once for an incident. */
-async function loadHistories(incidents) {
-  const loaded = new Map();
-  for (const incident of incidents) {
-    const key = incidentKey(incident);
-    const load = async () => (await get(fencePath(incident.fence) + '/history')).body.history;
-    // After an error, the incident is shown without its holder until the next refresh.
-    if (!loaded.has(key)) loaded.set(key, answers.histories?.get(key) ?? await load().catch(() => null));
-  }
-  return loaded;
+/** The leases of the stale tokens in the list, by `refusalKey`. Undefined if the history lacks one. */
+let refusedLeases = new Map();
+let isLoadingLeases = false;
+
+/**
+ * Looks up the lease of each stale token once. It does so after the rows are drawn, and one at a time, so that
+ * hundreds of refusals delay neither the page nor its next refresh.
+ */
+async function loadRefusedLeases() {
+  if (isLoadingLeases) return;
+  const listed = () => (isListed('troubles') && answers.main?.body.refusals || [])
+    .filter(({ reason }) => reason === 'stale');
+  const keys = new Set(listed().map(refusalKey));
+  refusedLeases = new Map([...refusedLeases].filter(([key]) => keys.has(key)));
+  isLoadingLeases = true;
+  try {
+    for (let refusal; (refusal = listed().find((it) => !refusedLeases.has(refusalKey(it))));) {
+      const { body, error } = await get(fencePath(refusal.fence) + '/history');
+      if (error) break;
+      refusedLeases.set(refusalKey(refusal), body.history.find(({ number }) => number === refusal.presented));
+    }
+  } catch { /* The rows lack their holders until the next refresh. */ }
+  isLoadingLeases = false;
+  render();
 }
 
 function leaseEndText(lease) {
   const holder = holderText(lease.label);
   switch (lease.outcome) {
     case 'expired':
-      return `The lease of ${holder} expired, because it was not renewed in time`
-        + (lease.taken_over_at ? '. Another client took over' : '');
+      return `The lease of ${holder} expired` + (lease.taken_over_at ? '. Another client took over' : '');
     case 'forced':
       return `The lease of ${holder} was ended by ${lease.forced_by ?? 'an operator'}`
         + (lease.force_reason ? ': ' + lease.force_reason : '');
@@ -34,13 +46,9 @@ function leaseEndText(lease) {
   }
 }
 
-/** Returns the lease whose token was refused, if the history has it. */
-function refusedLease(refusal) {
-  return refusal.reason === 'stale' && historyOf(refusal).find(({ number }) => number === refusal.presented);
-}
-
 function refusalRow(refusal) {
-  const isReported = refusal.source === 'report', lease = refusedLease(refusal);
+  const isReported = refusal.source === 'report';
+  const lease = refusal.reason === 'stale' && refusedLeases.get(refusalKey(refusal));
   const write = [
     refusalText(refusal.reason, refusal.presented, refusal.current, isReported), ...refusalDetails(refusal),
   ].join(' · ');
@@ -61,10 +69,9 @@ function refusalsSection({ refusals = [], table_refusals: tableRefusals = [] }) 
   });
 }
 
-function troubleRow({ fence, trouble, at }) {
-  const lease = historyOf({ fence, at }).find(({ outcome }) => outcome === trouble);
+function troubleRow({ fence, trouble, at, ...lease }) {
   const state = badge('warn', TROUBLES[trouble] ?? trouble);
-  return fenceRow(fence, state, lease && leaseEndText(lease), incidentTime(at));
+  return fenceRow(fence, state, leaseEndText({ ...lease, outcome: trouble }), incidentTime(at));
 }
 
 function troublesSection({ troubled_leases: troubles = [], jobs }) {
