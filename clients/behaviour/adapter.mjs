@@ -246,6 +246,10 @@ const commands = {
   },
 
   async take(ttl, _wait, name, option) {
+    if (option?.startsWith('script=')) {
+      lease = await locks.take(name, { renew: () => Number(option.split('=')[1]), guard: false })
+      return 'held'
+    }
     const redis = new (load('ioredis').Redis)(REDIS_URL)
     const secret = String(process.pid)
     while ((await redis.set(name, secret, 'PX', ttl, 'NX')) === null) await setTimeout(50)

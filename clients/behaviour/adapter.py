@@ -122,6 +122,9 @@ def take(ttl: str, wait: str, name: str, option: str = "") -> str:
 
     if option == "renew=hangs":
         return asyncio.run(take_from_a_silent_service(name))
+    if option.startswith("script="):
+        enter(locks.take(name, renew=lambda: int(option.removeprefix("script="))))
+        return "held"
     server = redis.Redis.from_url(os.environ["REDIS_URL"])
     lock = server.lock(name, timeout=seconds(ttl), blocking_timeout=seconds(wait))
     lock.acquire()

@@ -25,7 +25,9 @@ takes it from POOL_SIZE, if that is set. Times are in milliseconds.
                              `done`, `superseded`, `running` or `failed`
     take TTL WAIT FENCE      acquires a lock in Redis, then takes the fence with it: `held`. With the option
                              renew=hangs, the function that renews the lock in Redis never gets a response.
-                             With renew=succeeds, the adapter may do without Redis
+                             With renew=succeeds, the adapter may do without Redis. With script=N, the
+                             function only returns N, as Redis' usual script does: 1 if the lock is held, and
+                             0 if it is lost. The adapter converts N only if the function's type requires it
     signal                   tells what the lease signals to the work, without a request: `held` or `lost`
     token                    answers with the value of the header Fencing-Token
     adopt FENCE TOKEN...     writes under that value from now on: `adopted`

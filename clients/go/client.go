@@ -34,6 +34,9 @@ type Work func(ctx context.Context) error
 //
 // Confirm must query the lock service. With a cached result, a former holder could take the fence from its
 // successor.
+//
+// Do not return the result of a Redis script or a row count as the number, because its 0 would confirm a lost
+// lock. To reveal that mistake, Take fails if the number is 1 and the lock has had a holder before.
 type Confirm func(ctx context.Context) (number int64, err error)
 
 // Client acquires locks in one database, and guards your writes to it. It is safe for concurrent use.

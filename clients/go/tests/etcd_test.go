@@ -116,6 +116,17 @@ func TestLateTakeChangesNothing(t *testing.T) {
 	equal(t, f.written(), 0)
 }
 
+func TestTakeAcceptsACounterThatBeginsAt1(t *testing.T) {
+	f := parallel(t)
+	// As in a database whose idle fences were deleted.
+	const insert = "insert into fencegate.current_token (name, number) values ($1, 7)"
+	expect(t, only(admin.Exec(insert, f.name)), nil)
+	for _, number := range []int64{1, 2, 0} {
+		confirm := func(context.Context) (int64, error) { return number, nil }
+		expect(t, f.locks.Take(t.Context(), f.name, confirm, f.write), nil)
+	}
+}
+
 // Its own lock service is often what a former holder cannot reach.
 func TestFormerHolderIsRefusedWithoutAConfirmation(t *testing.T) {
 	f, confirmations := parallel(t), 0

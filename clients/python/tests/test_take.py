@@ -33,13 +33,16 @@ def test_unconfirmed_lock_does_not_replace_the_holder(fence: str, sql: Sql) -> N
         for renew in (lambda: False, lambda: later(False), lambda: later(later(False))):
             with pytest.raises(LeaseLost, match="returned False"):
                 asyncio.run(take_async(renew))
+        for renew in (lambda: 0, lambda: later(0)):
+            with pytest.raises(LeaseLost, match=r"returned 0.*return True"):
+                asyncio.run(take_async(renew))
         pay(engine, 2)
     assert sql(PAID) == [2]
 
 
 def test_other_results_and_a_number_give_a_token(fence: str, sql: Sql) -> None:
     engine = make_engine()
-    ways = [{"renew": lambda: None}, {"renew": lambda: 0}, {"renew": lambda: later(True), "number": 100}]
+    ways = [{"renew": lambda: None}, {"renew": lambda: 1}, {"renew": lambda: later(True), "number": 100}]
     for number, options in enumerate(ways, 1):
         with Client(engine).take(fence, **options):
             pay(engine, number)

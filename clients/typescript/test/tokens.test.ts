@@ -36,16 +36,21 @@ test('take gives the token the number of the other lock, and refuses an older on
   await assert.rejects(locks.take(name, { guard: false }), /renew or number/)
 })
 
-test('take gives no token if renew returns false, or has not run', async () => {
+test('take gives no token if renew returns false, 0 or null, or has not run', async () => {
   await other.query('update invoice set paid = false')
   const name = fence()
-  for (const result of [undefined, null, 0, true])
+  for (const result of [undefined, 'OK', 1, true])
     await locks.take(name, { renew: () => result }, () => pay(1))
   await using successor = await locks.take(name, { renew: () => true, guard: false })
   for (const renew of [() => false, () => Promise.resolve(false)])
     await assert.rejects(
       locks.take(name, { renew }, () => pay(2)),
       LeaseLost,
+    )
+  for (const result of [0, 0n, null])
+    await assert.rejects(
+      locks.take(name, { renew: () => result }, () => pay(2)),
+      new RegExp(`LeaseLost.*returned ${result}.*return true`),
     )
   await assert.rejects(
     locks.take(name, { *renew() {} }, () => pay(2)),
@@ -55,8 +60,8 @@ test('take gives no token if renew returns false, or has not run', async () => {
   assert.deepEqual(await paid(), [1, 3])
 })
 
-test('a taken lease is lost if renew returns false later', async () => {
-  const results = [true, false]
+test('a taken lease is lost if renew returns 0 later', async () => {
+  const results = [1, 0]
   await using lease = await locks.take(fence(), { renew: () => results.shift(), guard: false })
   // A broken connection makes the client call `renew`.
   await assert.rejects(lease.wrap(() => pool.query('select pg_terminate_backend(pg_backend_pid())'))())

@@ -10,8 +10,11 @@ import (
 )
 
 const (
-	selectState = "select number::text, server_run, generation::text from fencegate.fence_state($1)"
-	takeFence   = `select fencegate.take($1, number => nullif($2::text::bigint, 0), over => $3::text::bigint,
+	// The last column says whether the fence has had a holder. Even a new fence can have a number above zero.
+	selectState = `select number::text, server_run, generation::text,
+		exists (select from fencegate.fences where name = $1::text)::text
+		from fencegate.fence_state($1::text)`
+	takeFence = `select fencegate.take($1, number => nullif($2::text::bigint, 0), over => $3::text::bigint,
 		server_run => $4, generation => $5::text::uuid, label => $6, nonce => $7::text::uuid)`
 )
 
@@ -39,6 +42,12 @@ func (g externalGrant) take(ctx context.Context, name string) (*lease.Lease, err
 		number, err := g.confirmInTime(ctx)
 		if err != nil {
 			return nil, fmt.Errorf("%w: the lock %q was not confirmed: %w", lease.ErrLost, name, err)
+		}
+		// Redis' scripts and row counts return 1 for a held lock, and 0 for a lost one. That 0 would confirm
+		// the lock, so reject the 1 of a healthy run. A rising number is 1 only for the first holder.
+		if number == 1 && state[3] == "true" {
+			return nil, fmt.Errorf("fencegate: confirm returned the number 1 for the lock %q, which has had "+
+				"a holder: return 0 if the lock has no rising number, and an error if it is lost", name)
 		}
 		row, err := pool.Query(context.WithoutCancel(ctx), connection.RequestTimeout, takeFence,
 			name, strconv.FormatInt(number, 10), state[0], state[1], state[2], DefaultLabel(), newNonce())

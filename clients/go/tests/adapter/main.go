@@ -129,9 +129,13 @@ func (a *adapter) run(command string, args []string) (string, error) {
 	case "guarded":
 		return "done", a.guarded(args[0], strings.Split(strings.Join(args[1:], " "), " | "))
 	case "take":
-		confirm := lockInRedis(args[2], args[0])
+		var confirm fencegate.Confirm
 		if slices.Contains(args, "renew=hangs") {
 			confirm = func(context.Context) (int64, error) { select {} }
+		} else if result, isScript := strings.CutPrefix(args[len(args)-1], "script="); isScript {
+			confirm = func(context.Context) (int64, error) { return strconv.ParseInt(result, 10, 64) }
+		} else {
+			confirm = lockInRedis(args[2], args[0])
 		}
 		return "held", a.hold(func(ctx context.Context, work fencegate.Work) error {
 			return a.locks.Take(ctx, args[2], confirm, work)

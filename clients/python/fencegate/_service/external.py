@@ -27,7 +27,7 @@ _TAKE = """
 
 
 class ExternalLock:
-    """Calls the application's `renew`. The lock is lost if that raises an error, or returns exactly False."""
+    """Calls the application's `renew`. The lock is lost if that raises an error, or returns False or 0."""
 
     def __init__(self, name: str, renew: Callable[[], Any]) -> None:
         self._name = name
@@ -62,8 +62,11 @@ class ExternalLock:
         return self._is_confirmation(result)
 
     def _is_confirmation(self, result: object) -> bool:
-        if result is False:
-            raise LeaseLost(f'the lock "{self._name}" was lost: `renew` returned False', fences=(self._name,))
+        # Redis' scripts and row counts report a lost lock with 0.
+        if isinstance(result, int) and not result:
+            remedy = "" if result is False else ". If that means success, return True instead"
+            message = f'the lock "{self._name}" was lost: `renew` returned {result}{remedy}'
+            raise LeaseLost(message, fences=(self._name,))
         return not isinstance(result, futures.Future)
 
 

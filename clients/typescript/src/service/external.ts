@@ -1,6 +1,6 @@
 /** Tokens for external locks: those that the program itself holds in another service, such as Redis. */
 import { randomUUID } from 'node:crypto'
-import { types } from 'node:util'
+import { inspect, types } from 'node:util'
 import { REQUEST_TIMEOUT, type Connections, type Values } from '../connection/pool.ts'
 import { within } from '../lease/clock.ts'
 import { LeaseLost } from '../lease/errors.ts'
@@ -9,6 +9,9 @@ import type { PostgresLeases } from './postgres.ts'
 
 const FENCE_STATE = 'select number::text, server_run, generation::text from fencegate.fence_state($1)'
 const TAKE = 'select fencegate.take($1, $2, $3, $4, $5, label => $6, nonce => $7)'
+
+/** What `renew` returns for a lost lock. Redis' scripts and row counts use 0, and Redis' `set` uses null. */
+const LOST_RESULTS: readonly unknown[] = [false, 0, 0n, null]
 
 export interface TakeRequest {
   name: string
@@ -35,7 +38,7 @@ export class ExternalLocks {
         if (!request.renew) {
           throw new Error('without `renew`, the client cannot tell whether the lock is still held')
         }
-        return (await renewExternalLock(request)) ? grant.renew(timeout) : undefined
+        return LOST_RESULTS.includes(await renewExternalLock(request)) ? undefined : grant.renew(timeout)
       },
     }
   }
@@ -52,8 +55,10 @@ export class ExternalLocks {
     for (;;) {
       const [current = '0', ...state] = await this.#query(FENCE_STATE, [name])
       // The lock was held after the state was read. So `take` comes in time if the state is still the same.
-      if (!(await renewExternalLock(request))) {
-        throw new LeaseLost(`the lock "${name}" was lost: \`renew\` returned false`)
+      const result = await renewExternalLock(request)
+      if (LOST_RESULTS.includes(result)) {
+        const remedy = result === false ? '' : '. If that means success, return true instead'
+        throw new LeaseLost(`the lock "${name}" was lost: \`renew\` returned ${inspect(result)}${remedy}`)
       }
       if (number !== undefined && BigInt(number) <= BigInt(current ?? 0)) {
         throw new LeaseLost(
@@ -77,8 +82,8 @@ export class ExternalLocks {
   }
 }
 
-/** Returns false if the lock is lost. Has a time limit: clients of Redis wait for a silent server forever. */
-async function renewExternalLock({ name, renew, number }: TakeRequest): Promise<boolean> {
+/** Returns the result of `renew`. Has a time limit: clients of Redis wait for a silent server forever. */
+async function renewExternalLock({ name, renew, number }: TakeRequest): Promise<unknown> {
   const result = await within(REQUEST_TIMEOUT, Promise.resolve(renew?.()), () => {
     throw new Error(
       `\`renew\` of the lock "${name}" did not return within ${REQUEST_TIMEOUT} ms: check its lock service`,
@@ -87,5 +92,5 @@ async function renewExternalLock({ name, renew, number }: TakeRequest): Promise<
   if (types.isGeneratorObject(result) && number === undefined) {
     throw new TypeError('`renew` has returned a generator, so the lock is unconfirmed: use an async function')
   }
-  return result !== false
+  return result
 }

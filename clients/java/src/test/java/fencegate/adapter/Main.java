@@ -99,7 +99,7 @@ public final class Main {
       case "begin" -> begin(words);
       case "commit" -> commit();
       case "guarded" -> guarded(words.get(1), String.join(" ", words.subList(2, words.size())));
-      case "take" -> take(words.get(3), words.get(1), words.contains("renew=hangs"));
+      case "take" -> take(words.get(3), words.get(1), words.getLast());
       case "signal" -> lease.isLost() ? "lost" : "held";
       case "token" -> lease.headers().get("Fencing-Token");
       case "adopt" -> {
@@ -171,8 +171,12 @@ public final class Main {
     return "released";
   }
 
-  private String take(String name, String ttl, boolean hangs) throws Exception {
-    if (hangs) {
+  private String take(String name, String ttl, String option) throws Exception {
+    if (option.startsWith("script=")) {
+      lease = locks.take(name, () -> option.equals("script=1"));
+      return "held";
+    }
+    if (option.equals("renew=hangs")) {
       lease = locks.take(name, () -> new Semaphore(0).tryAcquire(1, TimeUnit.DAYS));
       return "held";
     }
