@@ -331,10 +331,11 @@ class Situation:
                 return self.column(fence, "number")
             case [fence, "state"]:
                 return self.sql(f"select fencegate.run_state({self.name(fence)}, '{DAY}Z')")
-            case [who, "is", "the", "job", "of", holder]:
-                # What `fencegate run` passes to its command.
+            case [who, "is", "the", "job", "of", holder, *period]:
+                # What `fencegate run` passes to its command. With --once, `once MILLISECONDS` follows.
                 outer = self.process(holder)
-                self.process(who, FENCEGATE_LEASES=f"{self.prefix}{outer.fence}/{outer.ask('token')}")
+                parts = [self.prefix + outer.fence, outer.ask("token"), *period]
+                self.process(who, FENCEGATE_LEASES="/".join(parts))
             case [who, "release", "and", "commit", value]:
                 self.release_and_commit(self.process(who), value)
             case [who, "and", other, "take", "turns", "with", fence]:

@@ -136,15 +136,24 @@ impl Locks {
         name: &FenceName,
         params: &AcquireParams,
     ) -> Result<Option<Lease>, Error> {
-        for (fence, token) in OuterLeases::from_environment().innermost_first() {
+        for outer in OuterLeases::from_environment().innermost_first() {
+            let fence = outer.fence.clone();
             let is_wanted = match params.kind.slots() {
                 Some(limit) => name.slots(limit)?.contains(&fence),
                 None => fence == *name,
             };
-            if !is_wanted || !self.is_current(&fence, &token).await? {
+            if !is_wanted || !self.is_current(&fence, &outer.token).await? {
                 continue;
             }
             params.check()?;
+            if let Some(period) = params.kind.reservation()
+                && !outer.covers_period(period)
+            {
+                return Err(Error::Option(format!(
+                    "`fencegate run` holds {fence}, and only it can enforce the period: give it --once with \
+                     at least this period, or --once-for"
+                )));
+            }
             // A slot is shared once. Further tasks compete for the other slots.
             let wait = params
                 .kind
@@ -153,7 +162,7 @@ impl Locks {
             match self.queues.first_place(&fence, Moment::now() + wait).await {
                 Some(place) => {
                     let keeper = Keeper::OuterRun(Mutex::new(Some(place)));
-                    return Ok(Some(self.kept_by(keeper, fence, token, params.options.ttl)));
+                    return Ok(Some(self.kept_by(keeper, fence, outer.token, params.options.ttl)));
                 }
                 None if params.kind.slots().is_none() => return Err(self.held_error(&fence).await),
                 None => {}

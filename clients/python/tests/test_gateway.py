@@ -375,6 +375,17 @@ list(concurrent.futures.ThreadPoolExecutor().map(alone, range(2)))
     assert sql("select count(*) from fencegate.fences where held and starts_with(name, %s)", fence) == 0
 
 
+@pytest.mark.parametrize(("flag", "bills"), [("--ttl=1m", 0), ("--once=1h", 1), ("--once-for=2026-12-26", 1)])
+def test_once_under_run_bills_at_most_once(fence: str, flag: str, bills: int) -> None:
+    from servers import fencegate as program
+
+    job = f"import fencegate; fencegate.Client({URL!r}).once({fence!r}, 3600, lambda: print('billed'))"
+    command = [program(), "run", fence, flag, "--", sys.executable, "-c", job]
+    runs = [subprocess.run(command, capture_output=True, text=True) for _ in range(2)]
+    assert sum(run.stdout.count("billed") for run in runs) == bills
+    assert all(run.returncode == 0 if bills else "--once with" in run.stderr for run in runs), runs
+
+
 def test_lease_of_run_in_another_database_is_not_adopted(fence: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/7-{'0' * 32}/odd")
     with Client(URL).lock(fence) as lease:
@@ -388,8 +399,10 @@ def test_client_without_a_database_shares_the_lease_of_run(
     settings = {"gateway": gateways["secure"], "api_key": gateways[key], "ssl": gateways["GATEWAY_CA"]}
     monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/7-{'0' * 32}")  # As from another database.
     outer = Client(**settings).lock(fence).acquire()
-    monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/{outer.token}")
+    monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/{outer.token}/once/60000")
     locks = Client(**settings)
+    with pytest.raises(fencegate.Error, match="--once with"):
+        locks.lock(fence, once=61).acquire()
     assert locks.once(fence, 60, lambda lease: lease.token).value == outer.token
     with pytest.raises(fencegate.Error, match="--once-for"):
         locks.once_for(fence, 1, pytest.fail)

@@ -129,7 +129,8 @@ impl Locks {
     ///
     /// # Errors
     /// Before the work starts, this returns the errors of [`Locks::acquire_with`], except for
-    /// [`Error::Held`]. It returns [`Error::HeldByCaller`] if the caller already works under this fence.
+    /// [`Error::Held`]. It returns [`Error::HeldByCaller`] if the caller already works under this fence,
+    /// and [`Error::Option`] if an enclosing `fencegate run` holds the fence without enforcing the period.
     /// Afterwards it returns the errors of [`Lease::run_job`], which include the work's own error.
     ///
     /// # Cancel safety

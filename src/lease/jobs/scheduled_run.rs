@@ -65,8 +65,8 @@ impl Locks {
             self.require_not_held_by_caller(&fence).await?;
         }
         self.call(move |locks| async move {
-            for (outer, token) in OuterLeases::from_environment().innermost_first() {
-                if outer == fence && locks.is_current(&fence, &token).await? {
+            for outer in OuterLeases::from_environment().innermost_first() {
+                if outer.fence == fence && locks.is_current(&fence, &outer.token).await? {
                     return Err(Error::Option(format!(
                         "`fencegate run` holds {fence}, and only it can store a scheduled time: give it \
                          --once-for, or use another fence here"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 const (
 	// leasesVariable has the leases of each `fencegate run` around this process: fence/token/fence/token.
+	// The token of a scheduled job is followed by /once/MILLISECONDS.
 	leasesVariable = "FENCEGATE_LEASES"
 	// outerRenewalTimeout is how long a job waits for `fencegate run` to renew after a restart of Postgres.
 	outerRenewalTimeout = 3 * time.Second
@@ -77,11 +79,25 @@ func (s *Service) findOuter(ctx context.Context, request *Request) (lease.Tokens
 		case len(request.Fences) > 1:
 			return nil, fmt.Errorf("%w: `fencegate run` has %q for this process: "+
 				"call Do for it, and DoAll for the others inside", lease.ErrLockHeld, parts[0])
+		case request.Once.Milliseconds() > outerPeriod(parts[2:]):
+			return nil, fmt.Errorf("fencegate: `fencegate run` has %q for this process, so only it can "+
+				"enforce the period: pass it --once with at least this period, or --once-for", parts[0])
 		default:
 			return outer.Tokens(), nil
 		}
 	}
 	return nil, nil
+}
+
+// outerPeriod returns the milliseconds in which `fencegate run` starts its job at most once, or zero. It
+// takes the parts of the variable that follow the token.
+func outerPeriod(parts []string) int64 {
+	if len(parts) < 2 || parts[0] != "once" {
+		return 0
+	}
+	// A fence named "once" has a token here, which gives zero.
+	period, _ := strconv.ParseInt(parts[1], 10, 64)
+	return period
 }
 
 // Revive waits for `fencegate run` to renew the lease.

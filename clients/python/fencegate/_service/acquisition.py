@@ -12,7 +12,7 @@ from .._lease.grant import Grant
 from .._lease.lease import Lease, held
 from .._threads import clock, in_thread, join_at_exit
 from .local_queue import local_queue
-from .outer import OuterGrant, outer_tokens
+from .outer import OuterGrant, covers_period, outer_tokens
 from .own_grant import OwnGrant
 from .service import LockService
 from .waiter import Options, Waiter
@@ -120,6 +120,12 @@ class Acquisition(Waiter):
                 f'`fencegate run` holds the lock "{wanted[0]}", so only it can record the run: give it '
                 "--once-for TIME, and call the work directly"
             )
+        for fence, token in outer.items():
+            if self.options.once is not None and not covers_period(token, self.options.once):
+                raise Error(
+                    f'`fencegate run` holds the lock "{fence}", so only it can enforce the period: give it '
+                    "--once with at least this period, or --once-for"
+                )
         if not outer:
             grant = self._acquire_own()
             return dict(zip(grant.fences, grant.tokens, strict=True)), grant

@@ -1,6 +1,7 @@
 """The leases of the `fencegate run` processes around this one. A job would wait for them forever."""
 
 import os
+import re
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 
@@ -8,7 +9,8 @@ from .._lease.token import Token, is_token
 from .own_grant import OwnGrant
 from .service import AdoptedGrant, LockService
 
-# fence/token/fence/token, the innermost last. Names and tokens contain no slash.
+# fence/token/fence/token, the innermost last. Names and tokens contain no slash. The token of a scheduled
+# job is followed by /once/MILLISECONDS.
 LEASES_VARIABLE = "FENCEGATE_LEASES"
 
 
@@ -20,6 +22,12 @@ def outer_tokens(service: LockService, fences: Sequence[str], *, is_slot: bool) 
         if fence in fences and is_token(token) and service.is_current(fence, token):
             found = {fence: token} if is_slot else {**found, fence: token}
     return found
+
+
+def covers_period(token: str, period: float) -> bool:
+    """Returns whether the `fencegate run` with this token starts its job at most once in the period."""
+    found = re.search(rf"/{token}/once/([0-9]+)(/|$)", os.environ.get(LEASES_VARIABLE, ""))
+    return found is not None and int(found[1]) >= round(period * 1000)
 
 
 class OuterGrant(AdoptedGrant):

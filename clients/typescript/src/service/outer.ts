@@ -39,6 +39,14 @@ export class OuterLeases implements LeaseProvider {
           'scheduled time: pass --once-for to `fencegate run`, and call lock() in place of onceFor()',
       )
     }
+    for (const { name, token } of outer) {
+      if (request.once !== undefined && !coversPeriod(token, request.once)) {
+        throw new TypeError(
+          `\`fencegate run\` holds the lock "${name}", so only it can enforce the period: pass it --once ` +
+            'with at least this period, or --once-for',
+        )
+      }
+    }
     await this.#reserve(outer, request, waiter)
     try {
       const names = request.limit
@@ -121,6 +129,15 @@ export function adoptedGrant(fences: readonly Fence[], provider: LeaseProvider):
     },
     release: () => Promise.resolve(true),
   }
+}
+
+/**
+ * Returns whether the `fencegate run` with this token starts its job at most once in the period. In the
+ * variable, the token of a scheduled job is followed by `/once/MILLISECONDS`.
+ */
+function coversPeriod(token: string, period: number): boolean {
+  const found = new RegExp(`/${token}/once/(\\d+)(/|$)`).exec(process.env['FENCEGATE_LEASES'] ?? '')
+  return found !== null && Number(found[1]) >= Math.round(period)
 }
 
 /** The variable is `fence/token/fence/token`, the innermost lease last. Invalid parts are left out. */

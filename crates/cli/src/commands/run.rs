@@ -222,7 +222,7 @@ impl RunCommand {
                 reap_orphans(&[]);
                 let fence = lease.fence().clone();
                 let mut leases = outer_leases.clone();
-                leases.add(&fence, lease.token());
+                leases.add(&fence, lease.token(), self.lease_kind());
                 let command = acquisition.until_answered(|| request.prepare_own(&fence, &leases));
                 supervisor.run(command, lease).await?
             }
@@ -232,11 +232,13 @@ impl RunCommand {
                 )
             }
             Ok(Acquired::Outer(fence)) => {
-                if self.once.is_some() {
-                    note(&format!(
-                        "--once is ignored, because an outer `fencegate run` holds {fence}: move --once to \
-                         that one"
-                    ));
+                if let Some(period) = self.once
+                    && !outer_leases.covers_period(&fence, period)
+                {
+                    bail!(
+                        "an outer `fencegate run` holds {fence}, and only it can enforce the period: move \
+                         --once to that one"
+                    );
                 }
                 let command = acquisition.until_answered(|| request.prepare(&fence, &outer_leases));
                 supervisor.run_in_outer_lease(command).await?

@@ -106,6 +106,26 @@ fn inner_run_of_the_same_fence_shares_the_lease() {
     );
 }
 
+#[test]
+fn inner_once_runs_only_if_the_outer_run_enforces_its_period() {
+    let mut terminal = Terminal::new();
+    terminal.set("FENCEGATE_STORE", "sqlite:jobs.db");
+    // The run in between passes the period on. Its fence has the name of the period's marker.
+    let nested = |fence: &str, flags: &str| {
+        let inner = format!("fencegate run {fence} --once 1h -- touch {fence}");
+        format!("fencegate run {fence} {flags} -- fencegate run once -- {inner}")
+    };
+    for (fence, flags) in [("plain", ""), ("shorter", "--once 59m")] {
+        let error = terminal.fail(1, &nested(fence, flags));
+        assert!(error.contains("move --once to that one"), "{error}");
+        assert!(!terminal.file(fence).exists());
+    }
+    for (fence, flags) in [("same", "--once 1h"), ("scheduled", "--once-for 2026-12-26")] {
+        terminal.run(&nested(fence, flags));
+        assert!(terminal.file(fence).exists());
+    }
+}
+
 #[tokio::test]
 async fn inner_run_shares_a_lease_that_is_not_renewed_after_a_restart() {
     let mut backend = Backend::postgres().await;

@@ -13,7 +13,10 @@ import java.util.concurrent.TimeUnit;
  * fences shares that lease, because it would otherwise wait for it without end.
  */
 final class Outer {
-  /** Has {@code fence/token/fence/token}, the innermost last. Neither contains a slash. */
+  /**
+   * Has {@code fence/token/fence/token}, the innermost last. Neither contains a slash. The token of
+   * a scheduled job is followed by {@code /once/MILLISECONDS}.
+   */
   static final String VARIABLE = "FENCEGATE_LEASES";
 
   /** For how long a job waits until {@code run} has renewed after a restart of Postgres. */
@@ -30,7 +33,12 @@ final class Outer {
     String[] parts = variable == null ? new String[0] : variable.split("/");
     for (int i = 0; i + 1 < parts.length; i += 2) {
       if (Token.isWellFormed(parts[i + 1])) {
-        leases.put(parts[i], new Shared(new Token(parts[i], parts[i + 1])));
+        boolean isJob =
+            i + 3 < parts.length
+                && parts[i + 2].equals("once")
+                && parts[i + 3].matches("\\d{1,18}");
+        long period = isJob ? Long.parseLong(parts[i + 3]) : 0;
+        leases.put(parts[i], new Shared(new Token(parts[i], parts[i + 1]), period));
       }
     }
   }
@@ -46,10 +54,17 @@ final class Outer {
   /** One lease of {@code run}. The threads of the job take turns with it. */
   final class Shared implements OutsideLock {
     private final Token token;
+    private final long periodMillis;
     private final Semaphore turn = new Semaphore(1, true);
 
-    private Shared(Token token) {
+    private Shared(Token token, long periodMillis) {
       this.token = token;
+      this.periodMillis = periodMillis;
+    }
+
+    /** Returns whether {@code run} starts its job at most once in this period. */
+    boolean coversPeriod(Duration period) {
+      return periodMillis >= period.toMillis();
     }
 
     /** Returns null if another thread has the lease for the whole wait. */

@@ -19,13 +19,8 @@ fn with_sqlite() -> Terminal {
 }
 
 #[test]
-fn once_warns_if_it_is_ignored_or_interrupted() {
+fn once_warns_if_it_is_interrupted() {
     let terminal = with_sqlite();
-    assert_warns(
-        &terminal,
-        "fencegate run a -- fencegate run a --once 1h -- true",
-        "--once is ignored",
-    );
     assert_eq!(
         terminal.fail(0, "fencegate run a --once 1h -- fencegate run a -- true"),
         ""
