@@ -28,7 +28,7 @@ def oldest(sql: Sql) -> str:
 
 def test_calls_name_migrate_until_it_has_run(oldest: str) -> None:
     locks = Client(oldest)
-    with pytest.raises(fencegate.Error, match="python -m fencegate migrate"):
+    with pytest.raises(fencegate.OldSchema, match="python -m fencegate migrate"):
         locks.once("nightly", 600, pytest.fail)
     assert "python -m fencegate migrate" in command("history", "nightly", url=oldest).stderr
     assert "python -m fencegate migrate" in command("status", url=oldest).stderr
