@@ -159,10 +159,9 @@ pub(super) struct ReleaseQuery {
     /// The job has not begun: do not leave the fence reserved.
     #[serde(default)]
     unused: bool,
-    /// The lease was a job, which failed. Its `once_for` time is not stored; without effect if the lease was
-    /// `unused`.
-    #[serde(default)]
-    failed: bool,
+    /// The lease was a job: whether it failed. If so, its `once_for` time is not stored. Without effect if
+    /// the lease was `unused`.
+    failed: Option<bool>,
     /// The lease was a job, which ended with this exit code: 0 if it succeeded. Likewise.
     exit_code: Option<i32>,
 }
@@ -409,7 +408,7 @@ pub(super) async fn renew(
 ///
 /// Afterwards its token writes nothing. Releasing a lease that is over has no effect.
 ///
-/// The release of a `once_for` run must have `exit_code`, `failed=true` or `unused=true`, unless the run is
+/// The release of a `once_for` run must have `exit_code`, `failed` or `unused=true`, unless the run is
 /// `exactly_once` or has committed `complete`.
 ///
 /// The number of an external lock releases the fence, but not that lock. As for a write, the client needs the
@@ -449,7 +448,7 @@ pub(super) async fn release(
     let token = token?;
     let options = ReleaseOptions {
         unused: Some(query.unused),
-        failed: Some(query.failed),
+        failed: query.failed,
         exit_code: query.exit_code,
     };
     let options = options.or_from_body(&gateway, request).await?;

@@ -26,12 +26,16 @@ pub struct ReleaseOptions {
 
 impl ReleaseOptions {
     /// Returns these options, or those in the request's body if these say nothing about the job's end.
+    /// `failed=false` yields to the body, because a client may send it by default.
     pub async fn or_from_body(self, gateway: &Arc<Gateway>, request: Request) -> Result<Self, ApiError> {
-        if self.is_unused() || self.outcome().is_some() {
+        if self.is_unused() || self.failed == Some(true) || self.exit_code.is_some() {
             return Ok(self);
         }
-        match OptionalJson::from_request(request, gateway).await {
-            Ok(OptionalJson(options)) => Ok(options),
+        match OptionalJson::<Self>::from_request(request, gateway).await {
+            Ok(OptionalJson(body)) => Ok(Self {
+                failed: body.failed.or(self.failed),
+                ..body
+            }),
             Err(error) => Err(error.append(UNREADABLE_BODY_ADVICE)),
         }
     }
@@ -42,13 +46,12 @@ impl ReleaseOptions {
 
     /// Returns the reported outcome, or `None` if the lease was unused or none was reported.
     pub fn outcome(&self) -> Option<Outcome> {
-        let exit_code = self.exit_code;
-        if self.is_unused() {
-            None
-        } else if self.failed == Some(true) {
-            Some(Outcome::Failed { exit_code })
-        } else {
-            exit_code.map(Outcome::of_exit_code)
+        match (self.failed, self.exit_code) {
+            _ if self.is_unused() => None,
+            (Some(true), exit_code) => Some(Outcome::Failed { exit_code }),
+            (_, Some(exit_code)) => Some(Outcome::of_exit_code(exit_code)),
+            (Some(false), None) => Some(Outcome::Succeeded),
+            (None, None) => None,
         }
     }
 }
