@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fencegate::internal::lock::{Attempt, RequestTimeout};
 use fencegate_gateway::http::Config;
 use futures::future::join_all;
 use serde_json::json;
@@ -335,6 +336,20 @@ async fn release_that_takes_too_long_can_be_repeated() {
     })
     .await;
     client.acquire("a").await;
+}
+
+#[tokio::test]
+async fn resumption_keeps_to_the_request_timeout() {
+    let backend = GatewayBackend::etcd().await;
+    let token = backend.client().await.acquire("a").await.parse().unwrap();
+    let opened = fencegate_gateway::open(&backend.store, backend.locks.as_deref());
+    let (locks, _) = opened.await.unwrap();
+    backend.etcd.as_ref().unwrap().stop();
+    let fence = "a".parse().unwrap();
+    let attempt = Attempt::exempt(RequestTimeout::new(SHORT_TIMEOUT));
+    let resumption = locks.resume_with(&fence, &token, Duration::from_secs(5), &attempt);
+    let error = resumption.await.unwrap_err().to_string();
+    assert!(error.contains("within 0.3 s"), "{error}");
 }
 
 /// A lease whose request timed out is released.

@@ -394,7 +394,7 @@ pub(super) async fn renew(
     let attempt = Attempt::exempt(gateway.lock_request_timeout());
     let renewal = async {
         match request.resume {
-            Some(ttl) => gateway.locks.resume(&fence, &token, ttl.0).await,
+            Some(ttl) => gateway.locks.resume_with(&fence, &token, ttl.0, &attempt).await,
             None => gateway.locks.renew_with(&fence, &token, &attempt).await,
         }
     };
