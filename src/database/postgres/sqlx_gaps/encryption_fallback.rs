@@ -2,15 +2,19 @@
 //!
 //! With `sslmode=prefer`, the default, libpq tries again without TLS if the encrypted connection fails. With
 //! `allow` it does so in the other order. sqlx 0.9.1 makes only the first attempt, and its TLS library
-//! accepts fewer certificates than OpenSSL.
+//! accepts fewer certificates than OpenSSL. A failed handshake therefore falls back only on loopback:
+//! elsewhere, it would send plain text over the network to a server with which psql uses TLS.
 //!
 //! After a fallback, a pool's later connections are unencrypted too, until the server rejects such a
 //! connection or the process restarts.
 
-use std::io::ErrorKind;
+use std::{
+    io::{self, ErrorKind},
+    net::IpAddr,
+};
 
 use sqlx::{
-    Connection, PgConnection,
+    ConnectOptions, Connection, PgConnection,
     postgres::{PgConnectOptions, PgSslMode},
 };
 
@@ -48,6 +52,14 @@ pub async fn connect(options: &PgConnectOptions) -> Result<(PgConnection, PgConn
         Ok(connection) => return Ok((connection, options.clone())),
         Err(error) => error,
     };
+    if let (PgSslMode::Prefer, sqlx::Error::Io(cause)) = (options.get_ssl_mode(), &error)
+        && depends_on_encryption(&error)
+        && !is_loopback(options)
+    {
+        let message =
+            format!("TLS failed. Write sslmode=disable to send plain text, or fix the cause: {cause}");
+        return Err(io::Error::new(cause.kind(), message).into());
+    }
     // To sqlx, `allow` means without TLS. Unlike `disable`, it permits the way back.
     let other = match options.get_ssl_mode() {
         PgSslMode::Prefer if depends_on_encryption(&error) => options.clone().ssl_mode(PgSslMode::Allow),
@@ -59,6 +71,18 @@ pub async fn connect(options: &PgConnectOptions) -> Result<(PgConnection, PgConn
         // Then the first error tells more: that of TLS, if the server demands it.
         Err(second) if SqlState::InvalidAuthorization.matches(&second) => Err(error),
         Err(second) => Err(second),
+    }
+}
+
+/// Returns whether a connection with these options stays on this machine.
+fn is_loopback(options: &PgConnectOptions) -> bool {
+    // sqlx reveals `hostaddr` only in a URL. It panics at a user or a host that a URL cannot contain.
+    let url = options.clone().username("user").host("host").to_url_lossy();
+    let address = url.query_pairs().find(|(name, _)| name == "hostaddr");
+    let host = address.map_or(options.get_host().into(), |(_, address)| address);
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) => address.to_canonical().is_loopback(),
+        Err(_) => host.eq_ignore_ascii_case("localhost"),
     }
 }
 

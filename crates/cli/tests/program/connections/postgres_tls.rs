@@ -54,6 +54,11 @@ fn psql_connects(url: &str) -> bool {
     output.unwrap().status.success()
 }
 
+/// Returns a URL that reaches the same server, with an address that does not count as loopback.
+fn as_remote(url: &str) -> String {
+    url.replace("127.0.0.1", "0.0.0.0")
+}
+
 async fn allow_only(server: &mut Postgres, connection_type: &str) {
     let rule = format!("{connection_type} all all 127.0.0.1/32 trust\n");
     std::fs::write(server.data().join("pg_hba.conf"), rule).unwrap();
@@ -68,7 +73,7 @@ async fn allow_only(server: &mut Postgres, connection_type: &str) {
 }
 
 #[tokio::test]
-async fn certificate_of_version_1_is_passed_over_unless_tls_is_required() {
+async fn certificate_of_version_1_is_passed_over_only_on_loopback() {
     let (mut server, _folder) = start(CertificateParams::default(), |der| {
         let version = der.windows(5).position(|field| field == VERSION_3).unwrap();
         der[version + 4] = 0;
@@ -77,13 +82,34 @@ async fn certificate_of_version_1_is_passed_over_unless_tls_is_required() {
     let (terminal, url) = (Terminal::new(), server.url());
     let log = terminal.run(&format!("fencegate migrate --store {url} 2>&1"));
     assert!(log.contains("connected without TLS"), "{log}");
-    let two_hosts = url.replace('@', "@127.0.0.1:1,");
+    let closed = Port::reserve();
+    let two_hosts = url.replace('@', &format!("@127.0.0.1:{},", closed.number()));
     terminal.run(&format!("fencegate run f --store {two_hosts} -- true"));
     let report = terminal.fail(3, &format!("fencegate doctor --store {url} >&2"));
     assert!(
         report.contains("not encrypted") && report.contains("version 1"),
         "{report}"
     );
+
+    let status = |store: &str| format!("fencegate status --store '{store}'");
+    terminal.run(&status(&url.replace("127.0.0.1", "localhost")));
+    terminal.run(&status(&format!(
+        "{}?hostaddr=127.0.0.1",
+        url.replace("127.0.0.1", "db.invalid")
+    )));
+    let remote = as_remote(&url);
+    for store in [
+        &remote,
+        &as_remote(&two_hosts),
+        &format!("{url}?hostaddr=0.0.0.0"),
+    ] {
+        let error = terminal.fail(69, &status(store));
+        assert!(
+            error.contains("sslmode=disable") && error.contains("X.509 version 1: replace it"),
+            "{error}"
+        );
+    }
+    terminal.run(&status(&format!("{remote}?sslmode=disable")));
 
     let error = terminal.fail(69, &format!("fencegate status --store '{url}?sslmode=require'"));
     assert!(error.contains("X.509 version 1: replace it"), "{error}");
@@ -95,7 +121,7 @@ async fn certificate_of_version_1_is_passed_over_unless_tls_is_required() {
 #[tokio::test]
 async fn prefer_and_allow_follow_the_rules_of_the_server() {
     let (mut server, _folder) = start(CertificateParams::default(), |_| {}).await;
-    let (terminal, url) = (Terminal::new(), server.url());
+    let (terminal, url) = (Terminal::new(), as_remote(&server.url()));
     let log = terminal.run(&format!("fencegate migrate --store {url} 2>&1"));
     assert!(!log.contains("TLS"), "{log}");
     for (connection_type, works, fails) in [
@@ -109,6 +135,12 @@ async fn prefer_and_allow_follow_the_rules_of_the_server() {
         ));
         assert!(error.contains("pg_hba.conf"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn remote_server_without_tls_needs_no_sslmode() {
+    let server = Postgres::builder().start().await;
+    Terminal::new().run(&format!("fencegate migrate --store {}", as_remote(&server.url())));
 }
 
 #[tokio::test]
