@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 137;
+    revision constant int := 138;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -367,6 +367,7 @@ as $$
         ('record_force_release', 'fence,number,forced_by,reason'),
         ('record_late_release', 'fence,hash,outcome,exit_code,job'),
         ('record_lease', 'ended,outcome,exit_code,job,successor'),
+        ('record_lost_lock', 'fence,token,service'),
         ('record_rejections', 'source,client,fence,reason,presented,current,age_ms,count,relation,key'),
         ('record_table_refusal', 'relation,code'),
         ('refusal', 'fence,hash'),
@@ -1518,7 +1519,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 137$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 138$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4576,6 +4577,33 @@ begin
     values (fencegate.delivery_key(fence, nonce), array[attempt])
         on conflict (request) do update set attempts = d.attempts || attempt where d.attempts <> '{}';
     return found;
+end;
+$$;
+$file$;
+
+-- sql/leases/record_lost_lock.sql
+execute $file$
+-- Lets a lease expire now, because its lock service has lost the lock. Otherwise the holder's release would
+-- look like a clean handover in the history. As after any expiry, the token can write until another client
+-- acquires the fence, and the holder may regain its lock: see fencegate.renew.
+create or replace function fencegate.record_lost_lock(fence text, token text, service text) returns void
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
+as $$
+declare
+    hash bytea := fencegate.token_hash(token);
+begin
+    perform fencegate.require_lease_privilege();
+    update fencegate.current_token t
+       set expires_at = least(t.expires_at, clock_timestamp()),
+           -- fencegate.lease_end must not grant this lock a whole ttl after the start of the server.
+           lock_ttl = least(t.lock_ttl, clock_timestamp() - pg_postmaster_start_time())
+     where t.holder = hash and t.name = fence collate "POSIX" and t.lock_ttl is not null
+       and t.service = record_lost_lock.service;
+    -- If the next holder was faster, that was a takeover: see fencegate.record_late_release.
+    update fencegate.ended_lease e set release_due_at = null
+     where e.fence = record_lost_lock.fence collate "C" and e.outcome = 'expired' and e.holder = hash
+       and e.release_due_at > clock_timestamp();
 end;
 $$;
 $file$;
@@ -10543,6 +10571,9 @@ grant execute on function fencegate.require_lease_privilege to public;
 -- Only the library for Rust calls these directly. It acquires the fences of a lock one at a time, and the slots
 -- of other lock services.
 grant execute on function fencegate.require_fence_count, fencegate.repeat_slot_grant to public;
+
+-- Only the library for Rust renews the locks of other services.
+grant execute on function fencegate.record_lost_lock to public;
 
 -- Only the gateway calls these.
 grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;

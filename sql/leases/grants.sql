@@ -18,6 +18,9 @@ grant execute on function fencegate.require_lease_privilege to public;
 -- of other lock services.
 grant execute on function fencegate.require_fence_count, fencegate.repeat_slot_grant to public;
 
+-- Only the library for Rust renews the locks of other services.
+grant execute on function fencegate.record_lost_lock to public;
+
 -- Only the gateway calls these.
 grant execute on function fencegate.record_delivery, fencegate.cancel_delivery to public;
 

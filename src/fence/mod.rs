@@ -489,8 +489,12 @@ pub trait Fences: Jobs + FenceAdmin {
         &self,
         fence: &FenceName,
         number: Option<i64>,
-        note: &ForceNote,
+        options: &ForceOptions,
     ) -> Result<bool, Error>;
+
+    /// Lets a lease of this lock service expire now, because the service has lost its lock. The history then
+    /// does not take the holder's release for a clean one.
+    async fn record_lost_lock(&self, fence: &FenceName, token: &Token, service: &str) -> Result<(), Error>;
 
     /// Checks whether a token may write now. The result may already be outdated when it arrives.
     ///

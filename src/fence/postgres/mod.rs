@@ -514,6 +514,17 @@ impl Fences for PostgresFences {
         Ok(row.try_get(0)?)
     }
 
+    async fn record_lost_lock(&self, fence: &FenceName, token: &Token, service: &str) -> Result<(), Error> {
+        let row = database::run_alone(&self.pool, || {
+            sqlx::query("select fencegate.record_lost_lock($1, $2, $3)")
+                .bind(fence.as_str())
+                .bind(token.expose())
+                .bind(service)
+        });
+        row.await?;
+        Ok(())
+    }
+
     async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error> {
         let row = database::one(&self.pool, || refusal_query(fence, token)).await?;
         match refusal(fence, token, &row)? {

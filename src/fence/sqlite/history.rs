@@ -224,6 +224,20 @@ pub(super) async fn remove_overtaken(
     }))
 }
 
+/// Keeps [`remove_overtaken`] from removing the takeover of a lease whose lock was lost.
+pub(super) async fn confirm_takeover(
+    connection: &mut SqliteConnection,
+    fence: &FenceName,
+    token: &Token,
+) -> Result<(), Error> {
+    sqlx::query("update history set holder = null where fence = $1 and holder = $2")
+        .bind(fence.as_str())
+        .bind(&token.digest().hash[..])
+        .execute(connection)
+        .await?;
+    Ok(())
+}
+
 /// Adds an entry, and deletes the oldest ones. A lease without an end ends now.
 async fn insert(connection: &mut SqliteConnection, lease: &Holding) -> Result<(), Error> {
     let may_be_overtaken = lease.ending == Ending::Expired && lease.ended_at.is_none();

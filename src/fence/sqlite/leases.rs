@@ -236,6 +236,17 @@ impl Fences for SqliteFences {
         Ok(seen.holder.is_some())
     }
 
+    async fn record_lost_lock(&self, fence: &FenceName, token: &Token, service: &str) -> Result<(), Error> {
+        let mut transaction = self.file.begin().await?;
+        let seen = self.read_token_row(&mut transaction, fence).await?;
+        if seen.holder.as_deref() != Some(&token.digest().hash) {
+            history::confirm_takeover(&mut transaction, fence, token).await?;
+        } else if seen.service == service && seen.is_unexpired() {
+            set_expiry(&mut transaction, fence, Duration::ZERO).await?;
+        }
+        Ok(transaction.commit().await?)
+    }
+
     async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error> {
         let mut connection = self.file.pool().acquire().await?;
         enter(&mut connection, self.file.server_run(), fence, token).await

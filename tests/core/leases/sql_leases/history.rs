@@ -271,3 +271,33 @@ async fn troubled_fences_have_their_newest_trouble_of_the_last_day() {
         "dead expired, job-1 failed, job-2 refused"
     );
 }
+
+#[tokio::test]
+async fn lost_lock_expires_unless_it_is_regained() {
+    let (_backend, mut session) = backend().await;
+    let release = "fencegate.release('{fence}', '{token}')";
+    let soon = "update fencegate.ended_lease set release_due_at = now() + interval '1 h'";
+    for (fence, service, is_taken_over, end, expected) in [
+        ("a", "etcd", false, release, "expired"),
+        ("b", "etcd", true, release, "expired taken, held"),
+        (
+            "c",
+            "etcd",
+            false,
+            "fencegate.renew('c', '{token}', '1 h', regained => true)",
+            "held",
+        ),
+        // A gateway of another lock service never finds the lock.
+        ("d", "redis", false, "null", "held"),
+    ] {
+        let take = format!("select fencegate.take('{fence}', service => 'etcd', ttl => '1 h')");
+        let token = session.text(&take).await;
+        if is_taken_over {
+            session.must(&format!("{take}; {soon}")).await;
+        }
+        let end = end.replace("{fence}", fence).replace("{token}", &token);
+        let lose = format!("select fencegate.record_lost_lock('{fence}', '{token}', '{service}')");
+        session.must(&format!("{lose}; select {end}")).await;
+        assert_eq!(history(&mut session, fence).await, expected, "history of {fence}");
+    }
+}
