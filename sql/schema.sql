@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 138;
+    revision constant int := 139;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -242,7 +242,9 @@ as $$
         ('fences', null),
         ('follow_tables', ''),
         ('force_release', 'fence,number,reason,forced_by'),
+        ('force_release', 'fence,number,reason,forced_by,lease_only'),
         ('force_release_v1', 'fence,number'),
+        ('force_release_v2', 'fence,number,reason,forced_by'),
         ('forget_future_runs', 'fence'),
         ('forget_reused_pid', 'pid,backend_start'),
         ('format_duration', 'span,precise_below'),
@@ -1452,6 +1454,42 @@ begin
 end;
 $$;
 $file$)
+,(20270110000200, 'retire force release',
+  '4950365380b97371a9903be9708d074614eefb6179fc57429dc9df2534af99e10356440063e246031fdcc6c4e88d0c64', $file$
+-- This function gains an argument. The migration retire_lease_functions says why it is renamed.
+do $$
+declare
+    privilege record;
+begin
+    if to_regprocedure('fencegate.force_release(text, bigint, text, text)') is null then
+        return;
+    end if;
+    -- `pg_restore --clean` of an older backup leaves both functions of an earlier upgrade in place.
+    drop function if exists fencegate.force_release_v2,
+        fencegate.force_release(text, bigint, text, text, boolean);
+    alter function fencegate.force_release(text, bigint, text, text) rename to force_release_v2;
+    -- The old body refers to the function by its old name.
+    create or replace function fencegate.force_release_v2(
+        fence text, number bigint default null, reason text default null, forced_by text default null
+    ) returns boolean
+        language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    as 'begin return fencegate.force_release(fence, number, reason, forced_by); end';
+
+    -- Operators keep their right to call it. It gets its body later in this transaction.
+    create function fencegate.force_release(
+        fence text, number bigint, reason text, forced_by text, lease_only boolean
+    ) returns boolean language sql return false;
+    for privilege in
+        select a.* from pg_proc p, aclexplode(p.proacl) a
+         where p.oid = 'fencegate.force_release_v2'::regproc and a.grantee not in (0, p.proowner)
+    loop
+        execute format('grant execute on function fencegate.force_release to %s %s',
+                       privilege.grantee::regrole,
+                       case when privilege.is_grantable then 'with grant option' end);
+    end loop;
+end;
+$$;
+$file$)
 ,(20270110000201, 'keep earlier refusals',
   '521a5b903a88698421275ee65859af57fc2d46314c836f6c4a7dba78e12992f127cb84ca600a613e5940e54fdc5f24ac', $file$
 -- fencegate.record_table_refusal moves the earlier refusals from the sequence table_refusal to these.
@@ -1519,7 +1557,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 138$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 139$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -4468,15 +4506,19 @@ execute $file$
 -- Ends a lease without its token, and cancels a reservation. It is for operators, and returns whether there
 -- was a lease. The new generation ends acquisitions that are under way.
 --
--- It also forgets successes for scheduled times in the future, which may have been a mistake. They stay if the
--- lease is a scheduled run itself: then they were not in the way. Finished jobs stay done: see fencegate.reopen.
+-- If it finds the fence free, it forgets successes for scheduled times in the future, which may have been a
+-- mistake. Other finished jobs stay done: see fencegate.reopen.
+--
+-- With `lease_only`, it forgets no success, and returns false if the fence is only reserved. So a job that
+-- finishes just before the call does not run again.
 --
 -- If the lock is in another service, read the fence's number, delete the lock, and pass the number here: a client that has acquired the fence since
 -- then keeps its lease.
 --
 -- The history keeps `reason`, and `forced_by`, which defaults to the role that has logged in.
 create or replace function fencegate.force_release(
-    fence text, number bigint default null, reason text default null, forced_by text default null
+    fence text, number bigint default null, reason text default null, forced_by text default null,
+    lease_only boolean default false
 ) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set enable_seqscan = off set jit = off
@@ -4484,6 +4526,7 @@ as $$
 declare
     seen fencegate.current_token;
     next fencegate.current_token;
+    is_reserved boolean;
 begin
     perform fencegate.require_grants();
     if pg_is_in_recovery() then
@@ -4491,7 +4534,9 @@ begin
     end if;
     loop
         seen := fencegate.read_fence(fence);
-        if number <> seen.number then
+        is_reserved := (fencegate.reserved_until(seen) > clock_timestamp()) is true;
+        if number <> seen.number
+           or lease_only and is_reserved and (not fencegate.is_held(seen) or fencegate.is_completed(seen)) then
             -- If the holder has an external lock, gateways must still derive the same token for it.
             update fencegate.current_token t
                set generation = gen_random_uuid(), external_secret = coalesce(t.external_secret, t.generation)
@@ -4513,10 +4558,9 @@ begin
         next.generation := gen_random_uuid();
         if fencegate.replace_token(seen, next) then
             perform fencegate.record_lease(seen, 'forced'), fencegate.wake_next(fence);
-            if seen.holder is not null or fencegate.reserved_until(seen) > clock_timestamp() then
+            if seen.holder is not null or is_reserved then
                 perform fencegate.record_force_release(fence, seen.number, forced_by, reason);
-            end if;
-            if not fencegate.is_scheduled_run(seen) then
+            elsif lease_only is not true then
                 perform fencegate.forget_future_runs(fence);
             end if;
             return seen.holder is not null;

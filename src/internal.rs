@@ -6,10 +6,10 @@ pub mod api {
         pub use crate::api::bodies::{
             CallOperationRequest, CompleteOperationRequest, DependencyHealth, FailedLine, FenceInfo,
             FenceStatus, GatewayHealth, HistoryEntry, JsonText, LOCK_MAY_REMAIN, LeaseResponse,
-            MAX_REQUEST_WAIT, OperationKind, OperationRequest, OperationResult, ProblemDetails, RUN_REASON,
-            RUN_SUCCEEDED, RecordEntry, RejectionInfo, RowOperationKind, RowOperationRequest, SENT_PATH,
-            ScheduledTimeList, ServerHealth, ShareResponse, TransactionResult, WrittenRecord, WrittenRow,
-            milliseconds, rfc3339,
+            MAX_REQUEST_WAIT, NOTHING_RELEASED, OperationKind, OperationRequest, OperationResult,
+            ProblemDetails, RUN_REASON, RUN_SUCCEEDED, RecordEntry, RejectionInfo, RowOperationKind,
+            RowOperationRequest, SENT_PATH, ScheduledTimeList, ServerHealth, ShareResponse,
+            TransactionResult, WrittenRecord, WrittenRow, milliseconds, rfc3339,
         };
     }
 
@@ -64,7 +64,7 @@ pub mod database {
 
 pub mod fence {
     pub use crate::fence::{
-        AcquireRequest, Acquisition, Fence, ForceNote, LostProtection, MisplacedToken, NameFilter,
+        AcquireRequest, Acquisition, Fence, ForceOptions, LostProtection, MisplacedToken, NameFilter,
         ProtectedTable, RunRequest, RunState, ShareRequest, TakeCondition, TakeRequest, Verdict,
     };
 
@@ -100,7 +100,9 @@ pub mod handler {
 }
 
 pub mod lease {
-    pub use crate::lease::{LEASES_VARIABLE, LeaseGrant, LeaseKind, LeaseProvider, MAX_SLOTS, OuterLeases};
+    pub use crate::lease::{
+        ForcedRelease, LEASES_VARIABLE, LeaseGrant, LeaseKind, LeaseProvider, MAX_SLOTS, OuterLeases,
+    };
 }
 
 pub mod lock {

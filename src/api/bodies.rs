@@ -25,6 +25,9 @@ pub const RUN_REASON: &str = "run-reason";
 /// The header with which the response to a forced release names the service that may still have the lock.
 pub const LOCK_MAY_REMAIN: &str = "lock-may-remain";
 
+/// The header with which the response to a forced release says that it has found nothing to end.
+pub const NOTHING_RELEASED: &str = "nothing-released";
+
 /// The header in which a client repeats a path that a proxy may change. It has no prefix and no query.
 pub const SENT_PATH: &str = "fencegate-path";
 

@@ -77,13 +77,28 @@ pub struct Holding {
     pub force_reason: Option<String>,
 }
 
-/// What the history keeps about a forced release.
+/// What a forced release may end, and what the history keeps about it.
 #[derive(Debug, Clone, Default)]
-pub struct ForceNote {
+pub struct ForceOptions {
     /// The user, program or client of the gateway.
     pub by: String,
     /// The reason that was given for the release.
     pub reason: Option<String>,
+    /// Whether to end only a lease. A fence that is only reserved then stays so, and no success is forgotten.
+    pub lease_only: bool,
+}
+
+impl ForceOptions {
+    /// The maximum length of a reason, in characters.
+    const MAX_REASON_LENGTH: usize = 200;
+
+    /// Returns the part of a reason that the history keeps. An unusual reason must not keep an operator from
+    /// freeing the fence.
+    pub(crate) fn shorten_reason(reason: Option<&str>) -> Option<String> {
+        let reason = reason.filter(|reason| !reason.trim().is_empty())?;
+        let line = reason.replace(char::is_control, " ");
+        Some(line.chars().take(Self::MAX_REASON_LENGTH).collect())
+    }
 }
 
 /// How a lease ended.

@@ -32,7 +32,7 @@ use time::OffsetDateTime;
 use uuid::Uuid;
 
 pub use self::fenced_transaction::{Database, FencedTransaction, Isolation};
-pub use history::{Ending, ForceNote, Holding, Outcome, TroubledFence};
+pub use history::{Ending, ForceOptions, Holding, Outcome, TroubledFence};
 pub use listing::{JobStatus, Listing, NameFilter, TableRefusal};
 pub use misplaced_token::MisplacedToken;
 pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
@@ -624,7 +624,7 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Copies the latest refusal of a protected table, before that of another table replaces it.
+    /// Copies the latest refusals of protected tables, before those of other tables replace them.
     async fn copy_table_refusal(&self) -> Result<(), Error> {
         Ok(())
     }

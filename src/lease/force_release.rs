@@ -4,13 +4,13 @@ use super::{Locks, label::default_label};
 use crate::{
     database::QueueDeadline,
     error::Error,
-    fence::{Ending, Fence, ForceNote},
+    fence::{Ending, Fence, ForceOptions},
     lock::RequestTimeout,
     types::name::{FenceName, NameError},
 };
 
-/// The maximum length of a reason, in characters.
-const MAX_REASON_LENGTH: usize = 200;
+/// No token has this number, so a forced release with it ends no lease.
+const IMPOSSIBLE_NUMBER: i64 = -1;
 
 /// The services whose locks a forced release can delete, if it is connected to them.
 const LOCK_SERVICES: [&str; 4] = ["etcd", "zookeeper", "redis", "redlock"];
@@ -18,7 +18,8 @@ const LOCK_SERVICES: [&str; 4] = ["etcd", "zookeeper", "redis", "redlock"];
 /// The result of a forced release.
 #[derive(Debug)]
 pub struct ForcedRelease {
-    /// Whether the fence had no token, no lock and no reservation, so that nothing was released.
+    /// Whether the fence had no token, no lock and no reservation that the call may end, so that nothing was
+    /// released.
     pub was_free: bool,
     /// The other lock service in which the holder's lock may remain.
     pub other_service: Option<String>,
@@ -49,11 +50,12 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let fence = fence.try_into().map_err(Into::into)?;
-        let note = ForceNote {
+        let options = ForceOptions {
             by: default_label(),
             reason: reason.map(str::to_owned),
+            lease_only: false,
         };
-        if let Some(service) = self.force_release_as(&fence, None, note).await?.other_service {
+        if let Some(service) = self.force_release_as(&fence, None, options).await?.other_service {
             tracing::warn!(%fence, service, "lease ended by force, but its lock may remain in another service");
         }
         Ok(())
@@ -68,24 +70,20 @@ impl Locks {
         &self,
         fence: &FenceName,
         expected: Option<i64>,
-        mut note: ForceNote,
+        mut options: ForceOptions,
     ) -> Result<ForcedRelease, Error> {
-        // An unusual reason must not keep an operator from freeing the fence.
-        note.reason = note
-            .reason
-            .filter(|reason| !reason.trim().is_empty())
-            .map(|reason| {
-                let line = reason.replace(char::is_control, " ");
-                line.chars().take(MAX_REASON_LENGTH).collect()
-            });
+        options.reason = ForceOptions::shorten_reason(options.reason.as_deref());
         let fence = fence.clone();
         self.call(move |locks| async move {
             let found = locks.fences.fence(&fence).await?;
             let was_reserved = found.as_ref().is_some_and(|found| found.reserved_for.is_some());
+            // If the intended lease ends by itself meanwhile, the call must still forget no success.
+            let is_for_lease = expected.is_some() || found.as_ref().is_some_and(|found| found.is_held);
+            options.lease_only |= is_for_lease && !was_reserved;
             let other_service = locks.other_service_with_lock(&fence, found).await?;
-            let was_held = locks.end_by_force(&fence, expected, &note).await?;
+            let was_held = locks.end_by_force(&fence, expected, &options).await?;
             Ok(ForcedRelease {
-                was_free: !was_held && !was_reserved,
+                was_free: !was_held && (options.lease_only || !was_reserved),
                 other_service,
             })
         })
@@ -97,7 +95,7 @@ impl Locks {
         &self,
         fence: &FenceName,
         expected: Option<i64>,
-        note: &ForceNote,
+        options: &ForceOptions,
     ) -> Result<bool, Error> {
         let was_held = if let Some(service) = &self.service {
             let number = self.fences.state(fence, QueueDeadline::NONE).await?.number;
@@ -110,15 +108,19 @@ impl Locks {
                 Err(Error::LockServiceCorrupt { .. }) => true,
                 Err(error) => return Err(error),
             };
+            // If the database denies forced releases, it must do so while the holder still has its lock.
+            self.fences
+                .force_release(fence, Some(IMPOSSIBLE_NUMBER), options)
+                .await?;
             // Delete the lock first. An acquisition that is under way then fails, because the fence's
             // generation changes afterwards. If the next holder has acquired the fence by then, it keeps the
             // fence.
             service
                 .force_release(fence, &self.fences.database_id().await?)
                 .await?;
-            self.fences.force_release(fence, Some(number), note).await? || had_lock
+            self.fences.force_release(fence, Some(number), options).await? || had_lock
         } else {
-            let had_token = self.fences.force_release(fence, expected, note).await?;
+            let had_token = self.fences.force_release(fence, expected, options).await?;
             if !had_token
                 && let Some(expected) = expected
                 && self.fences.state(fence, QueueDeadline::NONE).await?.number != expected

@@ -39,6 +39,7 @@ use std::{
 use tokio::{runtime::Handle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+pub use force_release::ForcedRelease;
 pub use group::LeaseGroup;
 pub use jobs::{Run, RunOptions, Skip, SkipReason};
 pub use kind::LeaseKind;
@@ -406,8 +407,8 @@ impl<P: LeaseProvider> Lease<P> {
 
     /// Sets the outcome that the release reports, even if the lease is only dropped.
     #[doc(hidden)]
-    pub fn set_outcome(&self, outcome: Outcome) {
-        *self.renewed.outcome.lock() = Some(outcome);
+    pub fn set_outcome(&self, outcome: impl Into<Option<Outcome>>) {
+        *self.renewed.outcome.lock() = outcome.into();
     }
 
     /// Stops the renewals before a release, and returns how the lease has ended. After a panic or a loss, the

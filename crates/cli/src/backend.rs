@@ -11,10 +11,10 @@ use fencegate::{
     internal::{
         api::overview::{Overview, check_lock_service, describe_servers},
         fence::{
-            ForceNote, MisplacedToken, NameFilter, ProtectedTable, Verdict,
+            ForceOptions, MisplacedToken, NameFilter, ProtectedTable, Verdict,
             rejections::{RejectionLog, RejectionSource, rejection_reason},
         },
-        lease::{LeaseGrant, LeaseKind, LeaseProvider},
+        lease::{ForcedRelease, LeaseGrant, LeaseKind, LeaseProvider},
         lock::{RequestTimeout, Term},
     },
 };
@@ -136,23 +136,27 @@ impl Backend {
         Ok(())
     }
 
-    /// Ends a lease without its token. Returns the lock service in which the holder's lock may remain. Fails
-    /// as for a lost lease if the token does not have the `expected` number.
+    /// Ends a lease without its token. With `lease_number`, it ends only that lease, and never a mere
+    /// reservation. It then fails as for a lost lease if the token has another number.
     pub async fn force_release(
         &self,
         fence: &FenceName,
-        expected: Option<i64>,
+        lease_number: Option<i64>,
         reason: Option<&str>,
-    ) -> anyhow::Result<Option<String>> {
+    ) -> anyhow::Result<ForcedRelease> {
+        let lease_only = lease_number.is_some();
         match self {
-            Self::Gateway(client) => Ok(client.force_release_as(fence, expected, reason).await?),
+            Self::Gateway(client) => Ok(client
+                .force_release_as(fence, lease_number, reason, lease_only)
+                .await?),
             Self::Servers { locks, .. } => {
-                let note = ForceNote {
+                let options = ForceOptions {
                     by: crate::user_and_host(),
                     reason: reason.map(str::to_owned),
+                    lease_only,
                 };
-                let released = locks.force_release_as(fence, expected, note);
-                Ok(self.run_request(released).await?.other_service)
+                self.run_request(locks.force_release_as(fence, lease_number, options))
+                    .await
             }
         }
     }

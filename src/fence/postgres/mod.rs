@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 
 pub use self::fenced_transaction::enter;
 use super::{
-    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding,
+    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceOptions, Holding,
     JobStatus, Jobs, Listing, LostProtection, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason,
     Release, RunEnd, RunRequest, RunState, ScheduledTime, ShareAdvice, ShareRequest, TableRefusal,
     TakeCondition, TakeRequest, TroubledFence,
@@ -484,14 +484,15 @@ impl Fences for PostgresFences {
         &self,
         fence: &FenceName,
         number: Option<i64>,
-        note: &ForceNote,
+        options: &ForceOptions,
     ) -> Result<bool, Error> {
         let release = |statement: &'static str| sqlx::query(statement).bind(fence.as_str()).bind(number);
         let with_note = |spell: fn(&str) -> String| {
             database::run_alone(&self.pool, move || {
-                release("select fencegate.force_release($1, $2, $3, $4)")
-                    .bind(note.reason.as_deref().map(spell))
-                    .bind(spell(&note.by))
+                release("select fencegate.force_release($1, $2, $3, $4, $5)")
+                    .bind(options.reason.as_deref().map(spell))
+                    .bind(spell(&options.by))
+                    .bind(options.lease_only)
             })
         };
         // The lock may be deleted already, so a character of the note must not stop the release half way.

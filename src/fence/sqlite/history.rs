@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    fence::{Ending, ForceNote, Holding, Outcome, Release, RunState},
+    fence::{Ending, ForceOptions, Holding, Outcome, Release, RunState},
     types::{
         name::FenceName,
         token::{Token, TokenDigest},
@@ -115,10 +115,10 @@ pub(super) async fn add_force_note(
     connection: &mut SqliteConnection,
     fence: &FenceName,
     number: i64,
-    note: &ForceNote,
+    options: &ForceOptions,
 ) -> Result<(), Error> {
     sqlx::query("insert or replace into history_force select id, $3, $4 from history where fence = $1 and number = $2")
-        .bind(fence.as_str()).bind(number).bind(&note.by).bind(&note.reason).execute(connection).await?;
+        .bind(fence.as_str()).bind(number).bind(&options.by).bind(&options.reason).execute(connection).await?;
     Ok(())
 }
 
@@ -127,7 +127,7 @@ pub(super) async fn correct_overtaken_force(
     connection: &mut SqliteConnection,
     fence: &FenceName,
     number: i64,
-    note: &ForceNote,
+    options: &ForceOptions,
 ) -> Result<(), Error> {
     let corrected = sqlx::query(
         "update history set outcome = 'forced', holder = null
@@ -139,7 +139,7 @@ pub(super) async fn correct_overtaken_force(
     .execute(&mut *connection)
     .await?;
     if corrected.rows_affected() > 0 {
-        add_force_note(connection, fence, number, note).await?;
+        add_force_note(connection, fence, number, options).await?;
     }
     Ok(())
 }

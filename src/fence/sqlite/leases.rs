@@ -16,8 +16,8 @@ use crate::{
     database::{DatabaseError, QueueDeadline},
     error::Error,
     fence::{
-        AcquireRequest, Acquisition, Fence, FenceState, Fences, ForceNote, Outcome, Release, RunEnd,
-        TakeCondition, TakeRequest, Verdict,
+        AcquireRequest, Acquisition, Ending, Fence, FenceState, Fences, ForceOptions, Outcome, Release,
+        RunEnd, TakeCondition, TakeRequest, Verdict,
     },
     types::{
         name::FenceName,
@@ -197,18 +197,21 @@ impl Fences for SqliteFences {
         &self,
         fence: &FenceName,
         number: Option<i64>,
-        note: &ForceNote,
+        options: &ForceOptions,
     ) -> Result<bool, Error> {
         let mut transaction = self.file.begin().await?;
         let seen = self.read_token_row(&mut transaction, fence).await?;
         let generation = Uuid::new_v4().to_string();
-        if let Some(number) = number.filter(|number| *number != seen.number) {
+        let present = history::present(&mut transaction, self.file.server_run(), fence).await?;
+        let is_held = present.as_ref().is_some_and(|lease| lease.ending == Ending::Held);
+        let number = number.unwrap_or(seen.number);
+        if number != seen.number || options.lease_only && seen.reserved_for.is_some() && !is_held {
             sqlx::query("update current_token set generation = $1 where name = $2")
                 .bind(&generation)
                 .bind(fence.as_str())
                 .execute(&mut *transaction)
                 .await?;
-            history::correct_overtaken_force(&mut transaction, fence, number, note).await?;
+            history::correct_overtaken_force(&mut transaction, fence, number, options).await?;
             transaction.commit().await?;
             return Ok(false);
         }
@@ -222,15 +225,11 @@ impl Fences for SqliteFences {
             service: "",
             label: "",
         };
-        // Forget successes for times in the future, unless the holder is a scheduled run, which they
-        // evidently have not blocked.
-        let present = history::present(&mut transaction, self.file.server_run(), fence).await?;
-        if present.is_none_or(|lease| lease.scheduled_for.is_none()) {
-            schedule::forget_future(&mut transaction, fence).await?;
-        }
         self.replace_token(&mut transaction, fence, next).await?;
         if seen.holder.is_some() || seen.reserved_for.is_some() {
-            history::add_force_note(&mut transaction, fence, seen.number, note).await?;
+            history::add_force_note(&mut transaction, fence, seen.number, options).await?;
+        } else if present.is_none() && !options.lease_only {
+            schedule::forget_future(&mut transaction, fence).await?;
         }
         transaction.commit().await?;
         Ok(seen.holder.is_some())

@@ -35,6 +35,7 @@ on_every_store! {
     lease_whose_answer_was_lost_is_returned_again
     disconnected_waiter_leaves_the_queue
     force_release_ends_any_lease_and_keeps_waiters
+    force_release_of_only_a_lease_spares_a_finished_job
     idle_fence_is_deleted
 }
 
@@ -201,6 +202,20 @@ async fn force_release_ends_any_lease_and_keeps_waiters(backend: GatewayBackend)
         token = client.lease("b", json!({})).await.expect(201).token();
     }
     client.put("b", "k", &token, "v").await.expect(201);
+}
+
+async fn force_release_of_only_a_lease_spares_a_finished_job(backend: GatewayBackend) {
+    let gateway = backend.gateway_with(|config| config.allow_force_release = true);
+    let client = gateway.await.client();
+    let job = || client.lease("a", json!({"once": "1h", "ttl": "5m"}));
+    let force = || client.request("DELETE", "/v1/fences/a/lease?force=true&lease_only=true");
+    job().await.expect(201);
+    assert_eq!(force().await.expect(204).header("nothing-released"), None);
+
+    let token = job().await.expect(201).token();
+    client.release("a", &token).await.expect(204);
+    assert_eq!(force().await.expect(204).header("nothing-released"), Some("true"));
+    job().await.problem(409, "lock-held");
 }
 
 #[tokio::test]

@@ -208,14 +208,11 @@ impl AcquireCommand {
     }
 }
 
-/// Returns the times whose success a forced release is going to forget: see `sql/leases/force_release.sql`.
-/// The warning of that function does not pass through a gateway, and SQLite has none.
-async fn times_to_forget(backend: &Backend, fence: &FenceName, has_lease: bool) -> Vec<String> {
+/// Returns the times whose success the forced release of a free fence forgets: see
+/// `sql/leases/force_release.sql`. The warning of that function does not pass through a gateway, and SQLite
+/// has none.
+async fn times_to_forget(backend: &Backend, fence: &FenceName) -> Vec<String> {
     // A missing right must not keep an operator from freeing the fence.
-    let latest = backend.history(fence, 1).await.unwrap_or_default().pop();
-    if has_lease && latest.is_some_and(|lease| lease.scheduled_for.is_some()) {
-        return Vec::new();
-    }
     let times = backend.scheduled_times(fence).await.unwrap_or_default();
     times
         .into_iter()
@@ -257,10 +254,6 @@ impl ReleaseCommand {
         let found = found.ok().flatten();
         let holder = found.as_ref().and_then(|found| found.holder.as_ref());
         let mut holder = holder.map(describe_holder);
-        // A lease that has expired is still there.
-        let has_lease = found
-            .as_ref()
-            .is_some_and(|found| found.info.held || found.info.expires_in_ms.is_some());
         let is_of_other_database = found.is_some_and(|found| found.info.held_for_other_database);
         if let Some(holder) = holder.take_if(|_| is_of_other_database) {
             note(&format!(
@@ -268,15 +261,15 @@ impl ReleaseCommand {
             ));
         }
         if self.force {
-            let future_times = times_to_forget(&backend, fence, has_lease).await.join(", ");
+            let future_times = times_to_forget(&backend, fence).await.join(", ");
             // Release even without a lease: the lock may still be held, if the holder died before it had a
             // token.
-            let other_service = backend.force_release(fence, None, self.reason.as_deref()).await?;
+            let released = backend.force_release(fence, None, self.reason.as_deref()).await?;
             if is_unknown {
                 let message = format!("there is no fence {fence}");
                 return Err(Failure::error(ExitStatus::NotFound, message));
             }
-            if !future_times.is_empty() {
+            if released.was_free && !future_times.is_empty() {
                 note(&format!(
                     "{fence} had succeeded for these future times, which are due again: {future_times}"
                 ));
@@ -296,7 +289,7 @@ impl ReleaseCommand {
                      programs notice at their next renewal or write"
                 ));
             }
-            return match other_service {
+            return match released.other_service {
                 Some(service) => self.print_remaining_lock(&service),
                 None => self.print_released(),
             };

@@ -4,11 +4,15 @@
 
 use std::time::Duration;
 
-use fencegate::FenceName;
+use fencegate::{FenceName, internal::text::shell_word};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::{backend::Backend, exit_status::ExitStatus, output::note};
+use crate::{
+    backend::Backend,
+    exit_status::{ExitStatus, Failure},
+    output::{format_milliseconds, note},
+};
 
 /// The pause before each look at the fence. In the first one, the run joins the queue.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -17,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
 /// Releases the fence by force whenever another client has it, until the acquisition `has_ended`. `label` is
-/// that of the acquisition.
+/// that of the acquisition, and no other process may have it. Fails if the fence is only reserved.
 pub async fn preempt(
     backend: &Backend,
     fence: &FenceName,
@@ -62,16 +66,30 @@ async fn release_other_lease(
         return Ok(());
     };
     let info = status.info;
-    let is_taken = info.held || info.reserved_for_ms.is_some();
+    if let Some(ms) = info
+        .reserved_for_ms
+        .filter(|_| !info.held || status.holder_lacks_token)
+    {
+        let message = format!(
+            "{fence} is reserved for another {} by a job with --once, which would run again. If that is \
+             intended, first run: fencegate lease release {} --force",
+            format_milliseconds(ms),
+            shell_word(fence.as_str())
+        );
+        return Err(Failure::error(ExitStatus::Held, message));
+    }
     // The response that grants this run its lease may still be on its way.
     let is_own = info.label == label;
     // No forced release deletes the lock of another database's client.
-    if !is_taken || is_own || info.held_for_other_database || has_ended.is_cancelled() {
+    if !info.held || is_own || info.held_for_other_database || has_ended.is_cancelled() {
         return Ok(());
     }
     // With the number, a request that arrives late does not end this run's own lease.
     let number = info.number.parse()?;
-    backend.force_release(fence, Some(number), Some(reason)).await?;
+    let released = backend.force_release(fence, Some(number), Some(reason)).await?;
+    if released.was_free {
+        return Ok(());
+    }
     let holder = if info.label.is_empty() {
         "its holder"
     } else {

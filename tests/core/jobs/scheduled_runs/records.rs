@@ -84,6 +84,30 @@ async fn force_release_forgets_only_times_in_the_future() {
     }
 }
 
+#[tokio::test]
+async fn forced_end_of_a_lease_keeps_times_in_the_future() {
+    for backend in backends().await {
+        let (locks, fence) = (&backend.locks, name("nightly"));
+        assert_eq!(run(locks, "2099-01-01").await, None);
+        backend.grant("nightly").await;
+        let fences = locks.fences();
+        assert!(
+            fences
+                .force_release(&fence, None, &Default::default())
+                .await
+                .unwrap()
+        );
+        assert_eq!(run(locks, "2099-01-01").await, Some(SkipReason::Done));
+
+        // The lease ends by itself just before a repair's forced release.
+        let token = backend.grant("nightly").await;
+        locks.release(&fence, &token).await.unwrap();
+        let released = locks.force_release_as(&fence, Some(token.number()), Default::default());
+        assert!(released.await.unwrap().was_free);
+        assert_eq!(run(locks, "2099-01-01").await, Some(SkipReason::Done));
+    }
+}
+
 /// Stores successes for the times from 1,000,000,001 on, so many days ago. The next run prunes them.
 async fn fill(backend: &Backend, count: u32, days: u32) {
     if backend.postgres.is_some() {

@@ -15,11 +15,12 @@ use fencegate::{
     internal::{
         api::{
             bodies::{
-                LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, RUN_REASON, RUN_SUCCEEDED, milliseconds,
+                LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, NOTHING_RELEASED, RUN_REASON,
+                RUN_SUCCEEDED, milliseconds,
             },
             overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
         },
-        fence::{ForceNote, RunRequest},
+        fence::{ForceOptions, RunRequest},
         handler::problem::{ApiError, types::*},
         lease::{LeaseGrant, LeaseKind},
         lock::Attempt,
@@ -156,6 +157,9 @@ pub(super) struct ReleaseQuery {
     reason: Option<String>,
     /// With `force`: fail with `lease-lost` unless the fence's token still has this number.
     number: Option<i64>,
+    /// With `force`: end only a lease. If the fence is only reserved, nothing is released.
+    #[serde(default)]
+    lease_only: bool,
     /// The job has not begun: do not leave the fence reserved.
     #[serde(default)]
     unused: bool,
@@ -512,11 +516,12 @@ async fn force_release(
     gateway.require_operator(&client, &fence)?;
     let shared = gateway.clone();
     let release = async move {
-        let note = ForceNote {
+        let options = ForceOptions {
             by: client.name().to_owned(),
             reason: query.reason,
+            lease_only: query.lease_only,
         };
-        let released = shared.locks.force_release_as(&fence, query.number, note).await;
+        let released = shared.locks.force_release_as(&fence, query.number, options).await;
         if released.as_ref().is_ok_and(|released| !released.was_free) {
             shared.telemetry.lease_force_released(&client, &fence);
         }
@@ -525,7 +530,7 @@ async fn force_release(
     let advice = "see who holds the fence before you repeat the request";
     let released = gateway.run_to_completion(release, advice).await??;
     let lock_may_remain = released.other_service.map(|service| [(LOCK_MAY_REMAIN, service)]);
-    let nothing_released = released.was_free.then_some([("nothing-released", "true")]);
+    let nothing_released = released.was_free.then_some([(NOTHING_RELEASED, "true")]);
     Ok((StatusCode::NO_CONTENT, lock_may_remain, nothing_released, ()).into_response())
 }
 
