@@ -2,6 +2,7 @@
 
 use std::{
     ffi::OsString,
+    hash::{BuildHasher, RandomState},
     io::{IsTerminal, stderr},
     os::unix::process::ExitStatusExt,
     process::{self, ExitCode},
@@ -39,6 +40,9 @@ use crate::{
     settings::Settings,
     usage_error,
 };
+
+/// Leaves room for a host name and the rest in the 200 bytes of a label.
+const MAX_PROGRAM_BYTES: usize = 75;
 
 #[derive(Args)]
 #[command(
@@ -135,6 +139,7 @@ impl RunCommand {
             grace: self.grace,
             max_hold: self.max_hold,
             restarts: self.lead,
+            is_repair: self.preempt.is_some(),
             job: match (&self.once_for, self.once) {
                 (Some(_), _) => Some(JobKind::OnceFor),
                 (_, Some(_)) => Some(JobKind::Once),
@@ -187,7 +192,7 @@ impl RunCommand {
             fence,
             options: AcquireOptions {
                 ttl: self.ttl,
-                label: lease_label(&program.unwrap_or_default()),
+                label: lease_label(&program.unwrap_or_default(), self.preempt.is_some()),
                 nonce: Some(Nonce::random()),
                 ..AcquireOptions::default()
             },
@@ -198,15 +203,6 @@ impl RunCommand {
             outer: &outer_leases,
             settings,
         };
-        let acquired = tokio::select! {
-            biased;
-            Some(signal) = supervisor.signals.recv() => {
-                self.note_not_started(signal);
-                acquisition.abandon().await;
-                return Ok(Some(exit_code(ExitStatusExt::from_raw(signal.as_raw()))));
-            }
-            acquired = acquisition.acquire() => acquired,
-        };
         let request = CommandRequest {
             words: &self.command,
             backend,
@@ -214,6 +210,23 @@ impl RunCommand {
             ttl: self.ttl,
             has_explicit_token: self.explicit_token,
             is_scheduled: self.lease_kind().is_job(),
+        };
+        let check_and_acquire = async {
+            if self.preempt.is_some() {
+                acquisition
+                    .until_answered(|| request.check_in_advance(fence))
+                    .await?;
+            }
+            acquisition.acquire().await
+        };
+        let acquired = tokio::select! {
+            biased;
+            Some(signal) = supervisor.signals.recv() => {
+                self.note_not_started(signal);
+                acquisition.abandon().await;
+                return Ok(Some(exit_code(ExitStatusExt::from_raw(signal.as_raw()))));
+            }
+            acquired = check_and_acquire => acquired,
         };
         let end = match acquired {
             Ok(Acquired::Own(lease)) => {
@@ -346,11 +359,23 @@ impl RunCommand {
 }
 
 /// Returns the lease's label, which tells an operator what holds the fence, and which process to terminate.
-fn lease_label(program: &str) -> String {
+///
+/// A repair recognizes its own lease by the label. That gets a random part, because containers can have the
+/// same host name and process id.
+fn lease_label(program: &str, is_repair: bool) -> String {
     let name = program.rsplit('/').next().unwrap_or_default();
     let program: String = name.chars().filter(|c| !c.is_control()).take(25).collect();
+    let program = &program[..program.floor_char_boundary(MAX_PROGRAM_BYTES)];
+    let repair = if is_repair {
+        format!(
+            ", repair {:08x}",
+            RandomState::new().hash_one(process::id()) >> 32
+        )
+    } else {
+        String::new()
+    };
     format!(
-        "{program} on {} (fencegate run, process {})",
+        "{program} on {} (fencegate run, process {}{repair})",
         host(),
         process::id()
     )

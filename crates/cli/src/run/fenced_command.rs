@@ -13,7 +13,7 @@ use fencegate::{
 };
 use tokio::process::Command;
 
-use super::{java_defaults::JavaDefaults, job_database::JobDatabase, token_variables};
+use super::{java_defaults::JavaDefaults, job_database::JobDatabase, program, token_variables};
 use crate::{backend::Backend, output::note};
 
 /// What to do if no table is protected.
@@ -42,6 +42,16 @@ pub struct FencedCommand {
 }
 
 impl CommandRequest<'_> {
+    /// Makes the checks that need no lease, so that `--preempt` ends no job for a command that cannot start.
+    pub async fn check_in_advance(&self, fence: &FenceName) -> anyhow::Result<()> {
+        program::require_startable(self.words.first().context("no command")?)?;
+        if !self.has_explicit_token {
+            let mut database = JobDatabase::new(self.backend, fence, &OuterLeases::default(), self.ttl);
+            database.check_before_command(self.store_url.as_deref()).await?;
+        }
+        Ok(())
+    }
+
     /// Like [`Self::prepare`], for a lease that this process has acquired. Also says if nothing is fenced. A
     /// plain lock is legitimate, so cron must not mail that after every run.
     pub async fn prepare_own(
@@ -76,7 +86,7 @@ impl CommandRequest<'_> {
             .env("FENCING_TOKEN", token.expose())
             .env("FENCEGATE_FENCE", fence.as_str())
             .env(LEASES_VARIABLE, leases.expose());
-        let mut database = JobDatabase::new(self.backend, fence, token, leases, self.ttl);
+        let mut database = JobDatabase::new(self.backend, fence, leases, self.ttl);
         let java_defaults = if self.has_explicit_token {
             None
         } else {

@@ -16,18 +16,16 @@
 use std::{
     collections::HashSet,
     fs::File,
-    io::{ErrorKind, IsTerminal, stdin, stdout},
+    io::{IsTerminal, stdin, stdout},
     os::{
         fd::AsFd,
         unix::{fs::FileTypeExt, process::ExitStatusExt},
     },
-    path::Path,
     process::ExitStatus,
     time::Duration,
 };
 
 use anyhow::Context;
-use fencegate::internal::text::shell_word;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, waitid};
 use tokio::{
     process::{Child, Command},
@@ -36,10 +34,9 @@ use tokio::{
     time::Instant,
 };
 
-use super::background_steps::BackgroundSteps;
+use super::{background_steps::BackgroundSteps, program::start_error};
 use crate::{
     environment,
-    exit_status::{self, Failure},
     process::{
         interruptions::{self, INTERRUPTIONS},
         process_tree::ProcessTree,
@@ -433,40 +430,6 @@ impl Drop for Job {
             self.processes.force(Signal::KILL);
         }
     }
-}
-
-/// Returns an error with the exit status that shells have for it.
-fn start_error(program: &str, error: &std::io::Error) -> anyhow::Error {
-    let exists = Path::new(program).exists();
-    let is_missing = error.kind() == ErrorKind::NotFound && !(exists && program.contains('/'));
-    let reason = match error.kind() {
-        _ if is_missing && exists => {
-            format!(
-                "it is in the current folder, which is not in PATH: write ./{}",
-                shell_word(program)
-            )
-        }
-        _ if is_missing && program.contains(|c: char| c.is_whitespace() || "|&;<>$".contains(c)) => {
-            "there is no program of this name. If it is a command line, let a shell run it: -- sh -c '...'"
-                .into()
-        }
-        _ if is_missing => "there is no such program".into(),
-        ErrorKind::NotFound => "the interpreter in its first line does not exist".into(),
-        ErrorKind::PermissionDenied if Path::new(program).is_dir() => "it is a folder".into(),
-        ErrorKind::PermissionDenied if exists && program.contains('/') => {
-            format!("it may not be executed: try chmod +x {}", shell_word(program))
-        }
-        _ if error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error()) => {
-            "it is not an executable program: a script needs a first line such as #!/bin/sh".into()
-        }
-        _ => error.to_string(),
-    };
-    let status = if is_missing {
-        exit_status::ExitStatus::CommandNotFound
-    } else {
-        exit_status::ExitStatus::NotExecutable
-    };
-    Failure::error(status, format!("{program} was not started: {reason}"))
 }
 
 /// Returns whether the command may take over the terminal: its input is the terminal, and its output is not a

@@ -50,7 +50,8 @@ const EXPLICIT_TOKEN_ADVICE: &str = "If the command passes FENCING_TOKEN itself,
 #[derive(Clone)]
 pub struct JobDatabase {
     fence: FenceName,
-    token: Token,
+    /// `None` before the lease is acquired. The checks then change nothing, and print no notes.
+    token: Option<Token>,
     leases: OuterLeases,
     ttl: Duration,
     is_behind_gateway: bool,
@@ -82,20 +83,14 @@ struct WatchedJob {
 }
 
 impl JobDatabase {
-    pub fn new(
-        backend: &Backend,
-        fence: &FenceName,
-        token: &Token,
-        leases: &OuterLeases,
-        ttl: Duration,
-    ) -> Self {
+    pub fn new(backend: &Backend, fence: &FenceName, leases: &OuterLeases, ttl: Duration) -> Self {
         let store_pool = match backend {
             Backend::Gateway(_) => None,
             Backend::Servers { locks, .. } => locks.fences().postgres_pool().cloned(),
         };
         Self {
             fence: fence.clone(),
-            token: token.clone(),
+            token: leases.token(fence).cloned(),
             leases: leases.clone(),
             ttl,
             is_behind_gateway: matches!(backend, Backend::Gateway(_)),
@@ -171,7 +166,7 @@ impl JobDatabase {
             "the job connects without a pooler, which would drop its token"
         };
         let cause = describe(&error);
-        note(&format!("cannot check that {unchecked}: DATABASE_URL: {cause}"));
+        self.note(&format!("cannot check that {unchecked}: DATABASE_URL: {cause}"));
         Ok(None)
     }
 
@@ -184,7 +179,7 @@ impl JobDatabase {
                 reject_pooler(&login.pool)?;
                 self.tables = OptionalTables::Present { awaits_token: false };
                 if !login.is_read_only {
-                    note(&format!(
+                    self.note(&format!(
                         "cannot check that the job's tables are protected, or that its token arrives: the \
                          role {} may not use fencegate. Grant it usage on the schema fencegate",
                         login.role
@@ -211,13 +206,16 @@ impl JobDatabase {
         if let Some(job_pool) = job_pool.filter(|_| watched.tables != OptionalTables::Absent) {
             reject_pooler(job_pool)?;
         }
-        if watched.has_protections
-            && let Some(problem) = self.repair(pool).run(BUSY_TABLE_TIMEOUT).await?
-        {
+        let problem = match self.token {
+            _ if !watched.has_protections => None,
+            Some(_) => self.repair(pool).run(BUSY_TABLE_TIMEOUT).await?,
+            None => self.repair(pool).find_unrepairable().await?,
+        };
+        if let Some(problem) = problem {
             bail!("the command was not started, because {problem}\n{EXPLICIT_TOKEN_ADVICE}");
         }
         if watched.tables != OptionalTables::Absent {
-            self.tables = self.watch(pool, Some(&self.token)).await?.tables;
+            self.tables = self.watch(pool, self.token.as_ref()).await?.tables;
         }
         Ok(())
     }
@@ -232,7 +230,7 @@ impl JobDatabase {
             if let Some(problem) = self.repair(pool).run(Duration::ZERO).await? {
                 note(&format!("the command has succeeded, but {problem}"));
             }
-            if awaits_token && self.watch(pool, Some(&self.token)).await?.tables == self.tables {
+            if awaits_token && self.watch(pool, self.token.as_ref()).await?.tables == self.tables {
                 note(&format!(
                     "no write to a protected table has ever carried the token of {}, so tables in optional \
                      mode may accept this job's stale writes. If it has written to one, its driver, a pooler \
@@ -251,7 +249,7 @@ impl JobDatabase {
         }
     }
 
-    /// Keeps the latest refusal of a protected table for operators, and adds the fence to those that fall
+    /// Keeps the latest refusals of protected tables for operators, and adds the fence to those that fall
     /// into a lost lease. The job has ended, so a failure is not worth a message.
     pub async fn copy_table_refusal(&self) {
         let Some(pool) = self.store_pool.as_ref().or(self.pool.as_ref()) else {
@@ -263,7 +261,7 @@ impl JobDatabase {
         let query = || {
             sqlx::query("select fencegate.copy_table_refusal($1, $2)")
                 .bind(self.fence.as_str())
-                .bind(self.token.number())
+                .bind(self.token.as_ref().map(Token::number))
         };
         let copy = async {
             if postgres::run_alone(pool, query).await.is_ok() && self.store_pool.is_none() {
@@ -278,7 +276,10 @@ impl JobDatabase {
         let Some(pool) = self.store_pool.as_ref().or(self.pool.as_ref()) else {
             return false;
         };
-        let query = || sqlx::query("select where fencegate.has_sessions($1)").bind(self.token.expose());
+        let query = || {
+            sqlx::query("select where fencegate.has_sessions($1)")
+                .bind(self.token.as_ref().map(Token::expose))
+        };
         let Ok(rows) = postgres::rows(pool, query).await else {
             return false;
         };
@@ -312,6 +313,12 @@ impl JobDatabase {
             has_protections,
             tables,
         })
+    }
+
+    fn note(&self, text: &str) {
+        if self.token.is_some() {
+            note(text);
+        }
     }
 
     fn repair<'a>(&'a self, pool: &'a PrimaryPool) -> TableRepair<'a> {

@@ -8,6 +8,7 @@ mod java_defaults;
 pub mod job;
 mod job_database;
 mod preemption;
+mod program;
 pub mod supervisor;
 mod token_variables;
 mod unfenced_tables;

@@ -77,6 +77,8 @@ pub struct Supervisor {
     pub restarts: bool,
     /// The kind of job, if the database gives a verdict on the run.
     pub job: Option<JobKind>,
+    /// Whether the command repairs the work of another holder.
+    pub is_repair: bool,
 }
 
 impl Supervisor {
@@ -220,7 +222,7 @@ impl Supervisor {
                 if let Some(kind) = self.job {
                     return report_verdict(&lease, kind, outcome, status, end).await;
                 }
-                finish(lease, outcome).await;
+                finish(lease, self.outcome_to_report(outcome)).await;
                 return Ok(end);
             }
             Some(status) => {
@@ -266,11 +268,20 @@ impl Supervisor {
             }
         }
         // The lease may still be current, and the history must not show a success. The loss was reported.
-        let failed = lease.finish(lost);
+        let failed = release(lease, self.outcome_to_report(lost));
         let _ = tokio::time::timeout(RESUME_TIMEOUT, failed).await;
         Ok(JobEnd::LeaseLost {
             may_restart: !job.is_asked_to_stop(),
         })
+    }
+
+    /// A repair reports only a failure, because an exit code would make its fence a job.
+    fn outcome_to_report(&self, outcome: Outcome) -> Option<Outcome> {
+        if self.is_repair {
+            (outcome != Outcome::Succeeded).then_some(Outcome::FAILED)
+        } else {
+            Some(outcome)
+        }
     }
 
     /// Waits for the end of the command. Returns `None` if the lease is lost first.
@@ -365,10 +376,21 @@ async fn before_deadline(lease: &Lease<Backend>, work: impl Future<Output = ()>)
     }
 }
 
-/// Releases a lease with the outcome of its command, and reports a failure to do so.
-async fn finish(lease: Lease<Backend>, outcome: Outcome) {
+/// Releases a lease, with the outcome of its command if there is one to report.
+async fn release(lease: Lease<Backend>, outcome: Option<Outcome>) -> anyhow::Result<()> {
+    match outcome {
+        Some(outcome) => lease.finish(outcome).await,
+        None => {
+            lease.set_outcome(None);
+            lease.release().await
+        }
+    }
+}
+
+/// Like [`release`], and reports a failure to release the lease.
+async fn finish(lease: Lease<Backend>, outcome: Option<Outcome>) {
     let (fence, expiry) = (lease.fence().clone(), Instant::now() + lease.remaining());
-    if let Err(error) = lease.finish(outcome).await
+    if let Err(error) = release(lease, outcome).await
         && !Backend::is_lost(&error)
     {
         let expires_in = expiry.saturating_duration_since(Instant::now()).as_secs();

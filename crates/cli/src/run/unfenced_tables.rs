@@ -95,6 +95,14 @@ impl TableRepair<'_> {
         Ok((!tables.is_empty()).then(|| describe(&tables, &failures)))
     }
 
+    /// Describes the tables that would accept the job's stale writes, and that [`Self::run`] would not even
+    /// try to protect.
+    pub async fn find_unrepairable(&self) -> anyhow::Result<Option<String>> {
+        let mut tables = self.list().await?;
+        tables.retain(|table| table.is_required && !table.may_be_repaired());
+        Ok((!tables.is_empty()).then(|| describe(&tables, &HashMap::new())))
+    }
+
     async fn list(&self) -> Result<Vec<UnfencedTable>, DatabaseError> {
         let mut transaction = postgres::begin_without_standby_check(self.pool).await?;
         let query = sqlx::query_as(LIST_QUERY)
