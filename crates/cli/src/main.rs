@@ -31,6 +31,7 @@ mod schema;
 mod service_log;
 mod settings;
 mod small_limit;
+mod values;
 
 use std::{io::IsTerminal, process::ExitCode, sync::LazyLock};
 

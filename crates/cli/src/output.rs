@@ -12,7 +12,7 @@ pub use fencegate::internal::api::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_A
 use fencegate::{client::HolderInfo, internal::text::for_terminal};
 use serde::Serialize;
 
-use crate::{args::values::format_duration, error_output::ErrorOutput};
+use crate::{error_output::ErrorOutput, values::format_duration};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {

@@ -10,7 +10,7 @@ use fencegate_gateway::http::{
     tls::{Tls, TlsFiles},
 };
 
-use super::values;
+use crate::values;
 
 #[derive(Args)]
 #[command(next_help_heading = "Authentication and TLS")]

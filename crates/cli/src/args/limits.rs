@@ -5,10 +5,10 @@ use std::{ops::RangeInclusive, time::Duration};
 use clap::Args;
 use fencegate_gateway::http::Config;
 
-use super::values::{
-    MAX_DURATION, bytes, duration, format_bytes, format_duration, format_number, in_range, number,
+use crate::{
+    input::MAX_VALUE_MIB,
+    values::{MAX_DURATION, bytes, duration, format_bytes, format_duration, format_number, in_range, number},
 };
-use crate::input::MAX_VALUE_MIB;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;

@@ -8,7 +8,6 @@ mod protection;
 mod serve;
 mod servers;
 mod token;
-pub mod values;
 mod written_time;
 
 pub use backend::BackendArgs;

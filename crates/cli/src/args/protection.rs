@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{servers::StoreArgs, values};
-use crate::output::OutputArgs;
+use super::servers::StoreArgs;
+use crate::{output::OutputArgs, values};
 
 #[derive(Args)]
 pub struct ProtectionArgs {

@@ -14,8 +14,8 @@ use super::{
     authentication::AuthenticationArgs,
     limits::LimitArgs,
     servers::{ServerArgs, unread_database_hint},
-    values::{format_number, in_range, number},
 };
+use crate::values::{format_number, in_range, number};
 
 #[derive(Args)]
 pub struct ServeArgs {

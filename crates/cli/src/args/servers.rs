@@ -17,8 +17,7 @@ use fencegate::{
 };
 use fencegate_gateway::store::Store;
 
-use super::values;
-use crate::settings::read_text_variable;
+use crate::{settings::read_text_variable, values};
 
 #[derive(Args)]
 #[command(next_help_heading = "Servers")]

@@ -5,9 +5,9 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     args::ServeArgs,
-    args::values::{HIDDEN_SUFFIX, may_have_password},
     output::{OutputArgs, print_line},
     settings::{EffectiveSetting, Settings},
+    values::{HIDDEN_SUFFIX, may_have_password},
 };
 
 #[derive(Subcommand)]

@@ -12,10 +12,10 @@ use clap::Args;
 use rustix::process::Signal;
 
 use crate::{
-    args::values,
     demo::{DemoGateway, LockObserver, Scenario, Screen, Servers, play},
     help::FIRST_STEPS,
     process::signals::exit_code,
+    values,
 };
 
 const INTRODUCTION_TEXT: &str = "\

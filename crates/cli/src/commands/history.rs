@@ -12,9 +12,10 @@ use fencegate::{
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{
-    args::{BackendArgs, values},
+    args::BackendArgs,
     backend::Backend,
     output::{OutputArgs, format_span, format_time, note, print_line, table_without_empty, write_stdout},
+    values,
 };
 
 #[derive(Args)]

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::status::format_fences;
 use crate::{
-    args::{BackendArgs, NO_TOKEN, TokenArgs, values},
+    args::{BackendArgs, NO_TOKEN, TokenArgs},
     backend::Backend,
     exit_status::{ExitStatus, Failure, is_outcome_required, is_outcome_unknown},
     output::{
@@ -19,7 +19,7 @@ use crate::{
         format_time, note, write_stdout,
     },
     run::acquisition::RELEASE_TIMEOUT,
-    usage_error, user_and_host,
+    usage_error, user_and_host, values,
 };
 
 #[derive(Subcommand)]

@@ -11,9 +11,10 @@ use fencegate::internal::database::{
 use fencegate_gateway::store::Store;
 
 use crate::{
-    args::{StoreArgs, values},
+    args::StoreArgs,
     output::{note, print_line},
     schema::{outdated_protections, setup_warnings},
+    values,
 };
 
 const MAX_PAUSE_RANGE: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3600);

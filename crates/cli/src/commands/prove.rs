@@ -5,10 +5,11 @@ use std::{ffi::OsString, os::unix::process::ExitStatusExt, process::ExitCode, ti
 use clap::Args;
 
 use crate::{
-    args::{StoreArgs, values},
+    args::StoreArgs,
     output::{OutputArgs, note},
     process::signals::{exit_code, signals},
     prove::{Invocation, Proof, ProofReport, TestDatabase},
+    values,
 };
 
 const DEFAULT_PAUSE: &str = "75s";

@@ -22,7 +22,7 @@ use rustix::process::Signal;
 use signal_hook::low_level::signal_name;
 
 use crate::{
-    args::{BackendArgs, WrittenTime, unread_database_hint, values},
+    args::{BackendArgs, WrittenTime, unread_database_hint},
     backend::Backend,
     exit_status::{ExitStatus, Failure, is_outcome_unknown},
     host,
@@ -38,7 +38,7 @@ use crate::{
         supervisor::{JobEnd, JobKind, Supervisor},
     },
     settings::Settings,
-    usage_error,
+    usage_error, values,
 };
 
 /// Leaves room for a host name and the rest in the 200 bytes of a label.

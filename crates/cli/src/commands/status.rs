@@ -20,7 +20,7 @@ use super::{
     rejections::format_rejections,
 };
 use crate::{
-    args::{BackendArgs, values},
+    args::BackendArgs,
     backend::{Backend, PAGE_SIZE},
     error_messages::{describe, is_not_permitted},
     exit_status::ExitStatus,
@@ -28,7 +28,7 @@ use crate::{
         OF_OTHER_DATABASE, OutputArgs, format_milliseconds, format_time, note, print_bytes, print_line,
         table, table_without_empty,
     },
-    usage_error,
+    usage_error, values,
 };
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use super::{
     },
     unreadable_files,
 };
-use crate::args::values::read_error;
+use crate::values::read_error;
 
 pub async fn check(report: &mut Report, file: &Path, is_default: bool) {
     report.server(format!("database: sqlite file {}", file.display()));

@@ -7,7 +7,7 @@ use fencegate::internal::{connect::UrlSource, text};
 use percent_encoding::percent_decode_str;
 
 use super::report::{Report, Severity::Warning};
-use crate::args::values::{read_error, url_source};
+use crate::values::{read_error, url_source};
 
 /// The parameters that name files, in the URLs of lock services and of Postgres.
 const FILE_PARAMETERS: [&str; 6] = ["ca", "cert", "key", "sslrootcert", "sslcert", "sslkey"];

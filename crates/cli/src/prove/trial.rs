@@ -17,7 +17,7 @@ use super::{
     late_writes::find_lost_update,
     statement::WriteStatement,
 };
-use crate::{args::values::format_duration, output::note, run::job::Job};
+use crate::{output::note, run::job::Job, values::format_duration};
 
 /// The second copy counts as blocked once a lock in Postgres has held it up for this long, or for half of
 /// `--pause`. A takeover by fencegate waits for two seconds at most.

@@ -23,12 +23,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::preemption::preempt;
 use crate::{
-    args::values,
     backend::Backend,
     error_messages::{explain, no_expiry_advice},
     exit_status::{ExitStatus, database_error},
     output::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, describe_holder, format_milliseconds, note},
     settings::Settings,
+    values,
 };
 
 /// The longest outage before `run` gives up, unless the user sets `--wait` or `--lead`.

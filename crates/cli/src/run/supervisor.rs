@@ -25,8 +25,8 @@ use super::{
     job::Job,
 };
 use crate::{
-    args::values::format_duration, backend::Backend, exit_status::ExitStatus, output::note,
-    process::signals::shell_status,
+    backend::Backend, exit_status::ExitStatus, output::note, process::signals::shell_status,
+    values::format_duration,
 };
 
 /// How often the holder polls its fence for changes.

@@ -18,7 +18,7 @@ use clap::{
 };
 use fencegate::{FenceName, internal::text};
 
-use crate::args::values::may_have_password;
+use crate::values::may_have_password;
 
 /// The flag that names the file.
 const CONFIG_FLAG: &str = "config";
@@ -115,7 +115,7 @@ impl Settings {
                 .pop()
         };
         let given = self.database_argument().cloned().or_else(store)?;
-        Some(crate::args::values::url_source(&given).ok()?.url().to_owned())
+        Some(crate::values::url_source(&given).ok()?.url().to_owned())
     }
 
     /// Returns the argument of `migrate URL` or `status URL`.
