@@ -57,7 +57,6 @@ pub(super) const ROW_VERSION: &str = concat!("fencegate.row_version(", row_json!
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) table: &'a TableDefinition,
-    pub(super) fence: &'a FenceName,
     /// The text that these rows have in the fence column: the fence without its prefix.
     pub(super) fence_text: &'a str,
 }
@@ -83,11 +82,7 @@ impl<'a> Scope<'a> {
             Some(field) => field.text_of(fence)?,
             None => fence.as_str(),
         };
-        Ok(Self {
-            table,
-            fence,
-            fence_text,
-        })
+        Ok(Self { table, fence_text })
     }
 
     pub(super) fn writable(table: &'a TableDefinition, fence: &'a FenceName) -> Result<Self, RowError> {

@@ -4,7 +4,8 @@
 //! function builds itself.
 //!
 //! ```sql
-//! select (select fencegate.row_json(called.result) from (select pay(id => $1::int) as result) called) as json
+//! select (select fencegate.row_json(called.result)
+//!           from (select pay(id => $1::int) as result) called) as json
 //!  where fencegate.try_enter($2, $3)
 //! ```
 

@@ -2,8 +2,8 @@
 //!
 //! One statement enters the fence, writes the row, and checks the result. It raises an error if a check
 //! fails, so it can run in autocommit. Therefore no check that can fail may come after it. A put of a new
-//! row needs a second statement, and Citus or a generated fence column can need more. The statement also claims
-//! the idempotency key. If its result is that of the whole request, it stores the response, too.
+//! row needs a second statement, and Citus or a generated fence column can need more. The statement also
+//! claims the idempotency key. If its result is that of the whole request, it stores the response, too.
 //!
 //! If the table is partitioned by a date or a time in its key, a request for one row locks all partitions, as
 //! a prepared statement can with any key. A thousand partitions need a higher `max_locks_per_transaction`.

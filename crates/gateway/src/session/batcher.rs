@@ -1,5 +1,5 @@
-//! Writes that wait for a connection share one statement and one commit. Postgres spends most of a write's time
-//! once for each statement and transaction.
+//! Writes that wait for a connection share one statement and one commit. Postgres spends most of a write's
+//! time once for each statement and transaction.
 //!
 //! There is no worker and no timer: the write that gets the next connection takes the others along. A write
 //! that its batch cannot make runs alone afterwards, so it waits for its locks in Postgres, and gets its own
@@ -35,8 +35,8 @@ pub(crate) trait BatchStatement: Sync {
     /// Waits for the connection of the next batch.
     async fn connection(&self) -> Self::Connection;
 
-    /// Returns the filter that decides which writes join the next batch. It sees the caller's own write first,
-    /// which always joins, and then the others from the oldest on.
+    /// Returns the filter that decides which writes join the next batch. It sees the caller's own write
+    /// first, which always joins, and then the others from the oldest on.
     fn filter(&self, connection: &Self::Connection) -> impl FnMut(&Self::Write) -> bool;
 
     /// Runs a batch, and sends each write its outcome.

@@ -1,8 +1,8 @@
 //! Idempotency keys, in the transaction of their write.
 //!
 //! A request claims its key before any of the user's SQL runs, and inserts it with its answer at the end. If
-//! the request has one operation, both steps are usually part of its statement. A retry fails at the claim, and only a request
-//! that has failed looks for a stored answer.
+//! the request has one operation, both steps are usually part of its statement. A retry fails at the claim,
+//! and only a request that has failed looks for a stored answer.
 //!
 //! Because of that failure, each replay leaves a harmless error in the Postgres log.
 

@@ -116,8 +116,8 @@ impl<'a> RecordBatch<'a> {
         .bind(self.waits)
     }
 
-    /// Returns the outcome of each write. It includes refusals and unmet conditions, because a former holder's
-    /// import would otherwise send thousands of writes to the connections of the rows.
+    /// Returns the outcome of each write. It includes refusals and unmet conditions, because a former
+    /// holder's import would otherwise send thousands of writes to the connections of the rows.
     pub(super) fn outcomes(&self, rows: &[PgRow]) -> Result<Vec<RecordOutcome>, DatabaseError> {
         let mut outcomes = column(self.writes, |_| None);
         for row in rows {

@@ -67,7 +67,8 @@ pub(crate) struct WrittenRow {
 }
 
 impl RowBatches {
-    /// Executes a transaction in a batch, if it is a suitable write of one row, and would have to wait anyway.
+    /// Executes a transaction in a batch, if it is a suitable write of one row, and would have to wait
+    /// anyway.
     pub(crate) async fn write(
         &self,
         runner: &Runner,

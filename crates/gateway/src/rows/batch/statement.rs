@@ -6,7 +6,8 @@
 //! ```sql
 //! with request (n) as (select unnest(fencegate.enter_batch($1, $2, $3))),  -- fences, tokens, keys
 //!      changed as (update invoice t set paid = $4[r.n]::boolean
-//!                    from request r, lateral (select from invoice t where ... for no key update skip locked) free
+//!                    from request r,
+//!                         lateral (select from invoice t where ... for no key update skip locked) free
 //!                   where t.tenant = $5[r.n] and t.id = $6[r.n]::int
 //!                  returning array[<the version of t>], r.n, true),
 //!      written (texts, n, existed) as (table changed),
@@ -122,8 +123,8 @@ fn needs_own_checks(request: &RowRequest<'_>) -> bool {
         || table
             .fence_column()
             .is_some_and(|name| table.columns[name].is_generated)
-        // Postgres checks a foreign key after the statement, by when another tenant's write may have taken the
-        // old value, and with it the referring rows.
+        // Postgres checks a foreign key after the statement, by when another tenant's write may have taken
+        // the old value, and with it the referring rows.
         || table.may_change_referenced_column(request.change)
 }
 

@@ -20,7 +20,8 @@ pub(super) struct TableChanges {
 struct TableState {
     /// The type and its modifier, by column. A session's plans keep the old ones.
     types: BTreeMap<String, (TypeOid, i32)>,
-    /// Whether reads are plain, and which writes are. New code may have run in a rejected write, without a reset.
+    /// Whether reads are plain, and which writes are. New code may have run in a rejected write, without a
+    /// reset.
     plainness: (bool, Vec<Command>),
 }
 
