@@ -41,7 +41,7 @@ pub mod database {
 
     pub mod postgres {
         pub use crate::database::postgres::{
-            CommitOutcome, LOCAL_NAME_PATTERN, PgQuery, PgSession, PoolShares, PoolSize, PrimaryPool,
+            CommitOutcome, LOCAL_NAME_PATTERN, PgQuery, PgSession, PoolLimits, PoolSize, PrimaryPool,
             SQL_NAME_PATTERN, STATEMENT_TIMEOUT, Timestamp, WRITE_MAX_IDLE_WITHOUT_PING, acquire, autocommit,
             begin, begin_statement, begin_with, begin_without_standby_check, column, commit,
             commit_within_deadline, connect, connection_limit, is_from_foreign_server,

@@ -1,4 +1,4 @@
-//! How long the statements of an acquisition may queue: for the acquisitions' share of a Postgres pool, or
+//! How long the statements of an acquisition may queue: for the acquisitions' part of a Postgres pool, or
 //! for their turn to write to SQLite.
 
 use std::time::Duration;

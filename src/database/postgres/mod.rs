@@ -17,7 +17,7 @@ pub(crate) mod direct_session;
 mod name_patterns;
 mod pg_session;
 mod pool_connector;
-mod pool_shares;
+mod pool_limits;
 mod pooler;
 mod primary_pool;
 mod primary_search;
@@ -36,7 +36,7 @@ pub use self::{
     connection_errors::{is_from_foreign_server, is_from_read_only_server, is_usable_after},
     name_patterns::{LOCAL_NAME_PATTERN, SQL_NAME_PATTERN},
     pg_session::PgSession,
-    pool_shares::PoolShares,
+    pool_limits::PoolLimits,
     primary_pool::{PoolSize, PrimaryPool, connect},
     sqlx_gaps::time_types::Timestamp,
     statements::{

@@ -144,7 +144,7 @@ impl Fences for PostgresFences {
     }
 
     fn acquisition_connections(&self) -> usize {
-        self.pool.shares().acquisitions
+        self.pool.limits().acquisitions
     }
 
     fn has_queue(&self) -> bool {

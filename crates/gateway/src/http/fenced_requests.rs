@@ -48,7 +48,7 @@ pub(super) struct WriteRequest {
     pub(super) idempotency_key: Option<String>,
     /// Whether the client gets the rows as they are stored.
     pub(super) returns_rows: bool,
-    /// The request body's share of the gateway's memory limit, held until the write has finished.
+    /// The request body's part of the gateway's memory limit, held until the write has finished.
     pub(super) body: BodyPermit,
 }
 

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres::PoolShares};
+use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres::PoolLimits};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
@@ -54,7 +54,7 @@ pub(crate) struct ConnectionPermit {
 
 impl SessionPool {
     pub(super) fn new(pool: PrimaryPool) -> Self {
-        let PoolShares { common, reserved, .. } = pool.shares();
+        let PoolLimits { common, reserved, .. } = pool.limits();
         let idle = Arc::default();
         let close_idle = tokio::spawn(close_idle_sessions(pool.clone(), Arc::clone(&idle)));
         Self {

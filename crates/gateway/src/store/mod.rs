@@ -74,7 +74,7 @@ pub trait Store: RowStore + fmt::Debug {
     async fn delete_expired_keys(&self) -> Result<u64, StoreError>;
 
     /// Returns whether concurrent writes share a commit. Otherwise each one waits for those before it.
-    fn has_group_commit(&self) -> bool {
+    fn has_batches(&self) -> bool {
         false
     }
 

@@ -275,7 +275,7 @@ impl Store for PostgresStore {
         idempotency::delete_expired(&self.pool).await
     }
 
-    fn has_group_commit(&self) -> bool {
+    fn has_batches(&self) -> bool {
         true
     }
 

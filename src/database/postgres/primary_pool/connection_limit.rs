@@ -47,7 +47,7 @@ impl PrimaryPool {
     ///
     /// The size alone proves no burst: the releases of dropped leases overlap, even with one lock at a time.
     pub(super) async fn check_small_limit(&self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-        let is_burst = self.pool.size() > SMALL_POOL && self.statements_in_share() > 1;
+        let is_burst = self.pool.size() > SMALL_POOL && self.permits_in_use() > 1;
         if !is_burst || !self.is_limit_warning_due.swap(false, Ordering::Relaxed) {
             return Ok(());
         }

@@ -33,7 +33,7 @@ use super::{
     connection_errors::{is_from_read_only_server, is_login_rejected},
     connection_shortage::ConnectionShortage,
     pool_connector::MAX_LOGIN_AGE,
-    pool_shares::PoolShares,
+    pool_limits::PoolLimits,
     pooler::{self, Pooler},
     primary_search::check_writable,
     server_group::ServerGroup,
@@ -59,8 +59,8 @@ pub struct PrimaryPool {
     servers: Option<Arc<ServerGroup>>,
     has_logged_in: Arc<AtomicBool>,
     /// Limits how many connections the statements of this clone may use at a time. `None` means no limit.
-    share: Option<Arc<Semaphore>>,
-    /// Until when those statements may wait for the share.
+    permits: Option<Arc<Semaphore>>,
+    /// Until when those statements may wait for a permit.
     queue_deadline: QueueDeadline,
     /// The task that runs [`ConnectionShortage::close_idle`], in a pool of one connection.
     _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
@@ -199,20 +199,20 @@ impl PrimaryPool {
     }
 
     #[doc(hidden)]
-    pub fn shares(&self) -> PoolShares {
-        PoolShares::of(self.pool.options().get_max_connections())
+    pub fn limits(&self) -> PoolLimits {
+        PoolLimits::of(self.pool.options().get_max_connections())
     }
 
-    /// Returns the same pool for acquisitions, which may use only their share of its connections at a time.
-    /// Each call creates a separate share.
+    /// Returns the same pool for acquisitions, which may use only some of its connections at a time. Each
+    /// call creates separate permits.
     pub(crate) fn for_acquisitions(&self) -> Self {
         Self {
-            share: Some(Arc::new(Semaphore::new(self.shares().acquisitions))),
+            permits: Some(Arc::new(Semaphore::new(self.limits().acquisitions))),
             ..self.clone()
         }
     }
 
-    /// Returns a clone with the same share, whose statements may wait for it until this deadline.
+    /// Returns a clone with the same permits, whose statements may wait for one until this deadline.
     pub(crate) fn with_queue_deadline(&self, queue_deadline: QueueDeadline) -> Self {
         Self {
             queue_deadline,
@@ -220,20 +220,22 @@ impl PrimaryPool {
         }
     }
 
-    /// Returns how many statements are using the share of this clone, or zero if it has no share.
-    pub(super) fn statements_in_share(&self) -> usize {
-        let share = self.share.as_ref();
-        share.map_or(0, |share| self.shares().acquisitions - share.available_permits())
+    /// Returns how many statements hold a permit of this clone, or zero if it has no limit.
+    pub(super) fn permits_in_use(&self) -> usize {
+        let permits = self.permits.as_ref();
+        permits.map_or(0, |permits| {
+            self.limits().acquisitions - permits.available_permits()
+        })
     }
 
-    /// Waits for a permit from the share of this clone. Gives up after the pool's timeout, or at the clone's
+    /// Waits for a permit of this clone. Gives up after the pool's timeout, or at the clone's
     /// [`QueueDeadline`] if that is later.
     pub(super) async fn reserve(&self) -> Result<Option<SemaphorePermit<'_>>, DatabaseError> {
-        let Some(share) = &self.share else {
+        let Some(permits) = &self.permits else {
             return Ok(None);
         };
         let pool_timeout = self.pool.options().get_acquire_timeout();
-        let permit = tokio::time::timeout(self.queue_deadline.extend(pool_timeout), share.acquire()).await;
+        let permit = tokio::time::timeout(self.queue_deadline.extend(pool_timeout), permits.acquire()).await;
         Ok(permit.map_err(|_| sqlx::Error::PoolTimedOut)?.ok())
     }
 
@@ -510,7 +512,7 @@ impl From<PgPool> for PrimaryPool {
             pool,
             servers: None,
             has_logged_in: Arc::default(),
-            share: None,
+            permits: None,
             queue_deadline: QueueDeadline::NONE,
             _close_idle: None,
             is_limit_warning_due: Arc::default(),

@@ -35,8 +35,7 @@ use crate::{
     store::{Operation, RecordOperation},
 };
 
-/// The maximum number of concurrent writes of one request, each to a different record. Group commit batches
-/// them.
+/// The maximum number of concurrent writes of one request, each to a different record. They form batches.
 const MAX_CONCURRENT_WRITES: usize = 256;
 
 /// The maximum length of a line, in bytes. Larger records need a request each.
@@ -148,8 +147,8 @@ async fn write_chunk(
             .await?,
     );
     while !lines.is_empty() {
-        // Without group commit, writes run one at a time, and the last of many would time out in the queue.
-        let count = if gateway.store.has_group_commit() {
+        // Without batches, writes run one at a time, and the last of many would time out in the queue.
+        let count = if gateway.store.has_batches() {
             count_distinct_records(&lines)
         } else {
             1

@@ -51,7 +51,7 @@ pub struct BodyMemory {
     pub results: Arc<ResultMemory>,
 }
 
-/// A body's share of the memory limit. Keep it as long as the bytes, even if they outlive their request.
+/// A body's part of the memory limit. Keep it as long as the bytes, even if they outlive their request.
 pub type BodyPermit = Option<OwnedSemaphorePermit>;
 
 impl BodyMemory {

@@ -58,7 +58,7 @@ pub(crate) struct RecordBatches {
 
 impl RecordBatches {
     pub(crate) fn new(pool: PrimaryPool) -> Self {
-        let slow_batches = if pool.shares().has_room_for_batches() {
+        let slow_batches = if pool.limits().has_room_for_batches() {
             MAX_SLOW_BATCHES
         } else {
             0

@@ -5,7 +5,7 @@ const MIN_SPARE_FOR_BATCHES: usize = 4;
 
 /// The number of connections for each kind of work.
 #[derive(Debug, Clone, Copy)]
-pub struct PoolShares {
+pub struct PoolLimits {
     /// Connections for rows, function calls and transactions, which get them in order of arrival.
     pub common: usize,
     /// Further connections for the same requests. One fence or table can use only a few of these.
@@ -13,13 +13,13 @@ pub struct PoolShares {
     /// Connections for leases, for records, and for cancelling a request.
     spare: usize,
     /// How many of all connections acquisitions may use. Further acquisitions wait outside the pool, so they
-    /// do not queue in front of a renewal. A smaller share would slow them down if the server is far away. In
+    /// do not queue in front of a renewal. A lower limit would slow them down if the server is far away. In
     /// a pool of two they may use both connections, because otherwise one blocked fence would hold up all
     /// others.
     pub acquisitions: usize,
 }
 
-impl PoolShares {
+impl PoolLimits {
     /// Divides 16 connections into 7 common, 4 reserved and 5 spare ones. A smaller pool has the same
     /// proportions. In a larger pool, most further connections are common, because only requests keep a
     /// connection for long.
@@ -49,10 +49,10 @@ mod tests {
     #[test]
     fn every_size_leaves_a_connection_to_leases() {
         for size in 2..1000 {
-            let shares = PoolShares::of(size);
-            let batches = if shares.has_room_for_batches() { 2 } else { 0 };
+            let limits = PoolLimits::of(size);
+            let batches = if limits.has_room_for_batches() { 2 } else { 0 };
             assert!(
-                shares.common + shares.reserved + batches < size as usize,
+                limits.common + limits.reserved + batches < size as usize,
                 "{size}"
             );
         }
@@ -60,14 +60,14 @@ mod tests {
 
     #[test]
     fn acquisitions_leave_a_connection_to_holders_from_three_up() {
-        let shares = [1, 2, 3, 5, 7, 8, 16].map(|size| PoolShares::of(size).acquisitions);
-        assert_eq!(shares, [1, 2, 2, 4, 6, 7, 14]);
+        let limits = [1, 2, 3, 5, 7, 8, 16].map(|size| PoolLimits::of(size).acquisitions);
+        assert_eq!(limits, [1, 2, 2, 4, 6, 7, 14]);
     }
 
     #[test]
-    fn shares_are_those_of_the_manual() {
-        let shares = [2, 6, 16, 64].map(PoolShares::of);
-        let shares = shares.map(|shares| (shares.common, shares.reserved));
-        assert_eq!(shares, [(1, 0), (3, 1), (7, 4), (49, 7)]);
+    fn limits_are_those_of_the_manual() {
+        let limits = [2, 6, 16, 64].map(PoolLimits::of);
+        let limits = limits.map(|limits| (limits.common, limits.reserved));
+        assert_eq!(limits, [(1, 0), (3, 1), (7, 4), (49, 7)]);
     }
 }
