@@ -58,9 +58,11 @@ fn features(dependencies: &str) -> BTreeSet<(String, String)> {
     let folder = testkit::folder("program");
     fs::create_dir(folder.path().join("src")).unwrap();
     fs::write(folder.path().join("src/lib.rs"), "").unwrap();
+    // The workspace's build has not downloaded the real crate, and the test is offline.
+    let roots = format!("{ROOT}/tools/empty-webpki-roots");
     fs::write(
         folder.path().join("Cargo.toml"),
-        format!("{PROGRAM}{dependencies}"),
+        format!("{PROGRAM}{dependencies}\n[patch.crates-io]\nwebpki-roots = {{ path = {roots:?} }}"),
     )
     .unwrap();
     fs::copy(format!("{ROOT}/Cargo.lock"), folder.path().join("Cargo.lock")).unwrap();

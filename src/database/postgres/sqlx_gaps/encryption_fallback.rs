@@ -35,7 +35,11 @@ const REMEDIES: &[(&str, &str)] = &[
         "not valid for name",
         "use a host name from the certificate's subjectAltName: its common name does not count",
     ),
-    ("UnknownIssuer", "name the authority with sslrootcert=FILE"),
+    (
+        "UnknownIssuer",
+        "name the authority with sslrootcert=FILE. For a public one, remove sslrootcert and \
+         install ca-certificates",
+    ),
     (
         "HandshakeFailure",
         "the server needs TLS 1.2 or newer, and a key of the kind RSA, P-256, P-384 or Ed25519",

@@ -166,7 +166,7 @@ async fn certificates_that_only_openssl_verifies_get_a_remedy() {
 }
 
 #[tokio::test]
-async fn sslrootcert_system_means_the_authorities_of_the_system() {
+async fn authorities_of_the_system_count_unless_sslrootcert_names_a_file() {
     let (server, folder) = start(CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(), |_| {}).await;
     let terminal = Terminal::new();
     let migrate = format!("fencegate migrate --store '{}?sslrootcert=system'", server.url());
@@ -176,6 +176,23 @@ async fn sslrootcert_system_means_the_authorities_of_the_system() {
     let root = std::fs::read_to_string(folder.path().join("server.crt")).unwrap();
     std::fs::write(terminal.file("system.pem"), root + unusable).unwrap();
     terminal.run(&format!("SSL_CERT_FILE=system.pem {migrate}"));
+
+    let other = postgres::folder();
+    write_certificates(other.path());
+    let status = |parameters: &str| {
+        let store = format!("{}?{parameters}", server.url());
+        format!("SSL_CERT_FILE=system.pem fencegate status --store '{store}'")
+    };
+    terminal.run(&status("sslmode=verify-full"));
+    let other_root = format!("sslmode=verify-ca&sslrootcert={}/ca.pem", other.path().display());
+    let error = terminal.fail(69, &status(&other_root));
+    assert!(error.contains("UnknownIssuer"), "{error}");
+    let own_root = format!(
+        "sslmode=verify-ca&sslrootcert={}/server.crt",
+        folder.path().display()
+    );
+    // A build that has built-in authorities would warn here.
+    assert_eq!(terminal.fail(0, &status(&own_root)), "");
 }
 
 #[tokio::test]

@@ -46,6 +46,13 @@ const PUBLIC_AUTHORITIES: &str = "the server's host name is not checked, and pub
     beside sslrootcert, so any public certificate is accepted: write sslmode=verify-full if the server's \
     certificate has its host name";
 
+/// Whether sqlx may trust public authorities beside `sslrootcert`. Only the patch in the workspace's
+/// Cargo.toml prevents that. Without the feature `postgres`, the application chooses sqlx's roots.
+const TRUSTS_PUBLIC_AUTHORITIES: bool = cfg_select! {
+    feature = "postgres" => !webpki_roots::TLS_SERVER_ROOTS.is_empty(),
+    _ => true,
+};
+
 /// Takes the parameters that protect a connection, and returns options with them.
 pub(super) fn apply(
     mut options: PgConnectOptions,
@@ -97,7 +104,7 @@ pub(super) fn apply(
             return Err(format!("{} exists, but {NO_REVOCATION_LISTS}", list.display()));
         }
     }
-    if matches!(mode, PgSslMode::VerifyCa) {
+    if TRUSTS_PUBLIC_AUTHORITIES && matches!(mode, PgSslMode::VerifyCa) {
         settings.warnings.push(PUBLIC_AUTHORITIES.into());
     }
     let root_file = CertificateFile::read("sslrootcert", root.as_deref())?;
@@ -113,6 +120,7 @@ pub(super) fn apply(
         _ if is_system => options.ssl_root_cert_from_pem(system_roots::pem()),
         Some(root) if is_pem(&root) => options.ssl_root_cert_from_pem(root.into_bytes()),
         Some(root) => options.ssl_root_cert(root),
+        None if is_verified => options.ssl_root_cert_from_pem(system_roots::pem()),
         None => options,
     };
     options = match certificate {

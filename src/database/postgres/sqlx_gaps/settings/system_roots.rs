@@ -1,4 +1,5 @@
 //! The certificate authorities that `sslrootcert=system` stands for. sqlx 0.9.1 does not know that value.
+//! They also verify a server if there is no `sslrootcert`.
 
 use std::sync::LazyLock;
 
