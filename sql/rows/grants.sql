@@ -1,11 +1,12 @@
 -- The functions of this folder run with the rights of their caller.
-grant execute on function
+grant execute on routine
     fencegate.catalog_version(oid[], oid[], oid[]),
     fencegate.claim_idempotency_key(bytea),
     fencegate.code_version(oid, oid[], oid[]),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.enter_batch(text[], text[], text[]),
+    fencegate.fire_deferred(text[]),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),

@@ -229,6 +229,58 @@ async fn deferred_trigger_that_another_one_causes_sees_all_of_its_work() {
     assert_eq!(served.rows("outbox").await, "(2) (2) (2) (2)");
 }
 
+/// `post` must see the total of `add_up`, which was queued first. `balance` must see both entries of `book`.
+#[tokio::test]
+async fn deferred_triggers_of_several_tables_keep_their_order() {
+    let create = "
+        create table sale (id int primary key, total int default 0, is_closed boolean);
+        create table item (amount int); create table posted (total int);
+        create table entry (id serial primary key, amount int); create table payment (id int primary key);
+        insert into sale values (1);
+        create function add_up() returns trigger language plpgsql
+            as 'begin update sale set total = total + new.amount; return null; end';
+        create function post() returns trigger language plpgsql
+            as 'begin insert into posted select total from sale; return null; end';
+        create function book() returns trigger language plpgsql as $$ begin
+            insert into entry (amount) values (2); insert into entry (amount) values (-2); return null;
+        end $$;
+        create function balance() returns trigger language plpgsql
+            as 'begin assert (select sum(amount) from entry) = 0; return null; end';
+        create constraint trigger add_up after insert on item initially deferred
+            for each row execute function add_up();
+        create constraint trigger post after update of is_closed on sale initially deferred
+            for each row execute function post();
+        create constraint trigger book after insert on payment initially deferred
+            for each row execute function book();
+        create constraint trigger balance after insert on entry initially deferred
+            for each row execute function balance();
+        create function add_item() returns void language sql as 'insert into item values (40)'";
+    let tables = [
+        "sale:fence=billing",
+        "entry:fence=billing",
+        "payment:fence=billing",
+    ];
+    let mut served = ServedTables::with_functions(&[create], &tables, &["add_item:fence=billing"]).await;
+    let token = served.client.acquire("billing").await;
+    let insert = |table, value| json!({"op": "insert", "fence": "billing", "table": table, "value": value});
+    for operations in [
+        [
+            json!({"op": "call", "fence": "billing", "function": "add_item"}),
+            json!({"op": "patch", "fence": "billing", "table": "sale", "key": 1, "value": {"is_closed": true}}),
+        ],
+        [
+            insert("entry", json!({"amount": 0})),
+            insert("payment", json!({"id": 1})),
+        ],
+    ] {
+        let body = json!({"tokens": {"billing": token}, "operations": operations});
+        let request = served.client.request("POST", "/v1/transactions");
+        request.body(body.to_string()).await.expect(200);
+    }
+    assert_eq!(served.rows("posted").await, "(40)");
+    assert_eq!(served.rows("entry").await, "(1,0) (2,2) (3,-2)");
+}
+
 /// PL/pgSQL remembers the row type of the table, and a new table of the same name has another one.
 #[tokio::test]
 async fn function_that_uses_the_row_type_of_its_temporary_table_can_be_called_again() {

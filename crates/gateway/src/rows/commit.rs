@@ -2,12 +2,13 @@
 //! deferred triggers of their tables. It also stores the response under the idempotency key, and resets the
 //! session if needed.
 //!
-//! A result can still have an outdated version if a deferred trigger of another table changes its row.
+//! A result can still have an outdated version if a deferred trigger changes its row at the commit. That
+//! is where a trigger runs if it belongs to another table, or is one of several.
 
 use fencegate::internal::database::postgres::column;
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
-use super::{Reread, Rereads, RowWriter, classify, failure::malformed_result, set_immediate};
+use super::{Reread, Rereads, RowWriter, classify, failure::malformed_result, firing_statement};
 use crate::{
     model::{RowKey, StoreError, Version, WriteResult},
     session::{
@@ -41,8 +42,8 @@ impl RowWriter<'_> {
         let last = self.last_statement(written).await?;
         // A failed commit would take the savepoints along, with which a bulk write finds the rejected row.
         let deferred = match &self.written_bulk {
-            Some(bulk) => set_immediate(bulk.deferrable_constraints()),
-            None => set_immediate(deferrable_triggers(&self.rereads)),
+            Some(bulk) => firing_statement(bulk.deferrable_constraints()),
+            None => firing_statement(deferrable_triggers(&self.rereads)),
         };
         let statements = Vec::from_iter(deferred.as_deref().into_iter().chain(last.as_deref()));
         match self.session.commit(&statements).await {

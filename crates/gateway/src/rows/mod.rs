@@ -48,7 +48,7 @@ use crate::{
         caller::Caller,
         idempotency::RequestKey,
         request_session::RequestSession,
-        statement::{Parameters, enter_fences},
+        statement::{Parameters, enter_fences, literal},
     },
 };
 
@@ -168,9 +168,9 @@ impl<'a> RowWriter<'a> {
         Ok(())
     }
 
-    /// Runs these deferred constraints and triggers now: see [`set_immediate`].
+    /// Runs these deferred constraints and triggers now: see [`firing_statement`].
     async fn fire_deferred(&mut self, names: impl IntoIterator<Item = &String>) -> Result<(), sqlx::Error> {
-        if let Some(statement) = set_immediate(names) {
+        if let Some(statement) = firing_statement(names) {
             let query = sqlx::query(AssertSqlSafe(statement)).persistent(false);
             self.session.fetch(query).await?;
         }
@@ -179,13 +179,12 @@ impl<'a> RowWriter<'a> {
 }
 
 /// Returns the statement that runs these deferred constraints and triggers now, if there are any:
-/// `set constraints public.balance, public.number immediate`.
-///
-/// All others must wait for the commit, as they do in psql. After `set constraints all immediate`, they would
-/// run in the middle of a trigger that writes their table, and see half of its work.
-fn set_immediate<'n>(names: impl IntoIterator<Item = &'n String>) -> Option<String> {
-    let names = Vec::from_iter(BTreeSet::from_iter(names.into_iter().map(String::as_str)));
-    (!names.is_empty()).then(|| format!("set constraints {} immediate", names.join(", ")))
+/// `call fencegate.fire_deferred(array['public.balance', 'public.number'])`. They still wait for the commit
+/// if they would otherwise run in another order than in psql.
+fn firing_statement<'n>(names: impl IntoIterator<Item = &'n String>) -> Option<String> {
+    let names = BTreeSet::from_iter(names.into_iter().map(|name| literal(Some(name))));
+    let list = Vec::from_iter(names).join(", ");
+    (!list.is_empty()).then(|| format!("call fencegate.fire_deferred(array[{list}])"))
 }
 
 /// Returns whether there are several operations, and one of them can write more than its own row.
