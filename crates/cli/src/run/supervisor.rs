@@ -35,6 +35,9 @@ const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of the renewal that checks whether the lease is still held.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A repair keeps its lease at least this long, because the history omits shorter leases that are no jobs.
+const BRIEF_LEASE: Duration = Duration::from_secs(1);
+
 /// The pause between attempts to resume an expired lease.
 const RESUME_PAUSE: Duration = Duration::from_millis(250);
 
@@ -200,6 +203,7 @@ impl Supervisor {
                 return Err(error);
             }
         };
+        let began = Instant::now();
         match self.wait_while_held(&mut job, &mut lease).await? {
             Some(status) if keep(&mut lease, RESUME_TIMEOUT).await => {
                 // For a leader, a signal is the usual end.
@@ -214,10 +218,15 @@ impl Supervisor {
                     ),
                 };
                 if outcome == Outcome::Succeeded {
-                    // The checks need the lease, but must not put the record of this success at risk.
-                    let _ = self
-                        .until_signal(before_deadline(&lease, database.check_after_success()))
-                        .await;
+                    let is_repair = self.is_repair;
+                    let last_steps = async {
+                        database.check_after_success().await;
+                        if is_repair {
+                            tokio::time::sleep_until((began + BRIEF_LEASE).into()).await;
+                        }
+                    };
+                    // They need the lease, but must not put the record of this success at risk.
+                    let _ = self.until_signal(before_deadline(&lease, last_steps)).await;
                 }
                 if let Some(kind) = self.job {
                     return report_verdict(&lease, kind, outcome, status, end).await;

@@ -162,7 +162,7 @@ async fn repair_is_no_job_and_keeps_the_start_of_a_long_reason() {
     for (fence, place) in [("a", ""), ("b", &format!("--store '{}'", backend.url))] {
         terminal.acquire(fence);
         let repair = format!("fencegate run {fence} --preempt $(printf %0100000d 0) --wait 30s {place} --");
-        terminal.run(&format!("{repair} sleep 1"));
+        terminal.run(&format!("{repair} true"));
         terminal.fail(1, &format!("{repair} false"));
         let history = json(&terminal.run(&format!("fencegate history {fence} --json")));
         for (index, outcome) in ["failed", "released", "forced"].into_iter().enumerate() {
