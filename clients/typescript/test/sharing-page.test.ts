@@ -18,18 +18,20 @@ const blocks = (language: string) =>
   [...page.matchAll(new RegExp(`\`\`\`${language}\n(.*?)\`\`\``, 'gs'))].map(([, code]) => String(code))
 
 test('a worker without a password processes each event once', async (t) => {
-  const pool = new pg.Pool({ connectionString: url })
-  await pool.query(`${blocks('sql').join('')}
+  // Other tests have tables of the same names.
+  const store = `${url}?options=-csearch_path%3Dsharing`
+  const pool = new pg.Pool({ connectionString: store })
+  await pool.query(`create schema sharing; ${blocks('sql').join('')}
     insert into checkpoint values ('log:1'), ('log:2');
     insert into event select partition, n, n from checkpoint, generate_series(1, 250) n`)
   const flags = String(blocks('sh')[0]).trim().split(' ').slice(2)
-  const gateway = spawn('python3', ['-B', '-c', GATEWAY, url, ...flags], {
+  const gateway = spawn('python3', ['-B', '-c', GATEWAY, store, ...flags], {
     cwd: '../..',
     stdio: ['pipe', 'pipe', 'inherit'],
   })
   t.after(async () => {
     await once(gateway.stdin.end() && gateway, 'exit')
-    await pool.query('drop function process_batch; drop table event, checkpoint, payment cascade')
+    await pool.query('drop schema sharing cascade')
     await pool.end()
   })
   const [address] = (await once(createInterface(gateway.stdout), 'line')) as [string]
