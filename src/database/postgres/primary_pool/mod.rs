@@ -7,9 +7,9 @@
 mod checkout;
 mod connection_limit;
 mod login_errors;
-mod schema_check;
 #[cfg(feature = "internal")]
-mod time_defaults;
+mod other_driver;
+mod schema_check;
 
 use std::{
     collections::HashSet,

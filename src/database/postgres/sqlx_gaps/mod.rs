@@ -5,7 +5,5 @@ pub(super) mod dropped_statement;
 pub(super) mod encryption_fallback;
 pub(super) mod replication_warning;
 pub(super) mod settings;
-#[cfg(feature = "internal")]
-pub(super) mod time_defaults;
 pub(super) mod time_types;
 pub(super) mod warning_languages;

@@ -11,6 +11,7 @@ mod plain_writes;
 mod row_security;
 mod table;
 mod table_changes;
+mod time_defaults;
 mod time_settings;
 
 use std::sync::{Arc, OnceLock};

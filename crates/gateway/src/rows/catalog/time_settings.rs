@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use fencegate::PrimaryPool;
 use tokio::sync::OnceCell;
 
+use super::time_defaults;
 use crate::model::{RowError, SessionSettings, StoreError};
 
 #[derive(Default)]
@@ -25,7 +26,8 @@ impl TimeSettingsSource {
         if flags.time_zone.is_some() && flags.date_style.is_some() {
             return Ok(flags);
         }
-        let defaults = pool.time_defaults().await?.map_err(|cause| RowError::Unusable {
+        let defaults = pool.with_other_driver(time_defaults::read).await?;
+        let defaults = defaults.map_err(|cause| RowError::Unusable {
             name: "tables and functions".into(),
             reason: format!(
                 "the login that reads the server's time zone and date style has failed ({cause}). Pass both \

@@ -8,6 +8,7 @@ use std::{
     collections::HashMap,
     env, io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -32,16 +33,18 @@ use tokio_postgres::{Config, NoTls, config::SslMode, types::Type};
 const TLS_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
 /// The settings of psql's session.
-#[derive(Debug, Clone)]
-pub struct TimeDefaults {
-    pub time_zone: String,
-    pub date_style: String,
+pub(super) struct TimeDefaults {
+    pub(super) time_zone: String,
+    pub(super) date_style: String,
 }
 
 /// Logs in with these options, and returns the settings of that session.
-pub(crate) async fn read(options: &PgConnectOptions) -> Result<TimeDefaults, BoxDynError> {
+pub(super) async fn read(options: Arc<PgConnectOptions>) -> Result<TimeDefaults, BoxDynError> {
     // sqlx reveals its other options only in a URL. It panics at a user or a host that a URL cannot contain.
-    let url = options.clone().username("user").host("host").to_url_lossy();
+    let url = PgConnectOptions::clone(&options)
+        .username("user")
+        .host("host")
+        .to_url_lossy();
     let parameters = url.query_pairs().into_owned().collect();
     let mut config = Config::new();
     config
@@ -56,7 +59,7 @@ pub(crate) async fn read(options: &PgConnectOptions) -> Result<TimeDefaults, Box
     if let Some(settings) = options.get_options() {
         config.options(settings);
     }
-    let socket = AsyncSocket(open_socket(options, &parameters).await?);
+    let socket = AsyncSocket(open_socket(&options, &parameters).await?);
     let (client, connection) = config.connect_raw(socket, NoTls).await?;
     // libpq sends these variables with its login. A pooler may reject other settings there, so the query
     // makes them, for its own transaction.
