@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 140;
+    revision constant int := 141;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1558,7 +1558,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 140$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 141$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -8097,38 +8097,43 @@ execute $file$
 -- the commit. The gateway calls it to read a row as the table's own trigger leaves it, and to find the row of a
 -- bulk write that a constraint rejects. Each name has the form `schema.name`.
 --
--- `set constraints ... immediate` lets a trigger overtake those that were queued before it. It also makes it run
--- in the middle of another trigger that writes its table, where it sees half of that work. So constraints run
--- early only if no trigger can be waiting, and a trigger only if it is the only one.
+-- `set constraints ... immediate` lets a trigger overtake the triggers and checks that were queued before it. It
+-- also makes it run in the middle of a trigger that writes its table, where it sees half of that work. So
+-- constraints run early only if no trigger can be waiting, and a trigger only if nothing else can.
 --
 -- The triggers inherit this procedure's settings, so it must not have any.
 create or replace procedure fencegate.fire_deferred(names text[])
     language plpgsql
 as $$
 declare
-    triggers bigint;
-    trigger_names text[];
-    is_initially_deferred boolean;
+    waiting record;
 begin
-    -- A trigger can be waiting if the transaction has written its table. A name stands for all constraints of
-    -- that name in the schema, and each partition has a copy of its parent's trigger.
-    select pg_catalog.count(distinct (k.conname, coalesce(pg_catalog.pg_partition_root(k.conrelid), k.conrelid))),
-           pg_catalog.array_agg(distinct name) filter (where name = any (names)),
-           pg_catalog.bool_and(k.condeferred)
-      into triggers, trigger_names, is_initially_deferred
-      from pg_catalog.pg_constraint k, pg_catalog.format('%s.%I', k.connamespace::regnamespace, k.conname) name
-     where k.condeferrable and (k.conname, k.connamespace) in (
-               select w.conname, w.connamespace
-                 from pg_catalog.pg_locks l join pg_catalog.pg_constraint w on w.conrelid = l.relation
-                where l.pid = pg_catalog.pg_backend_pid() and l.mode = 'RowExclusiveLock'
-                  and w.contype = 't' and w.condeferrable);
-    if triggers = 0 then
+    -- A constraint can be waiting if the transaction has written a table that has one of its triggers. Its name
+    -- stands for all constraints of that name in the schema. Each partition has a copy of its parent's.
+    select pg_catalog.bool_or(own.contype = 't') as has_trigger,
+           pg_catalog.count(distinct (k.conname, coalesce(pg_catalog.pg_partition_root(k.conrelid), k.conrelid))),
+           pg_catalog.string_agg(distinct name, ', ') filter (where name = any (names)) as names,
+           pg_catalog.bool_and(k.condeferred) as is_initially_deferred,
+           -- Such a trigger would run in the middle of itself.
+           pg_catalog.bool_or(t.tgtype & 4 = 4 and exists (
+               select from pg_catalog.regexp_matches(p.prosrc, 'insert\s+into\s+(?:[^\s(]+\.)?"?([^\s"(]+)', 'gi') m
+                where pg_catalog.lower(m[1] collate "C") = pg_catalog.lower(c.relname))) as fires_itself
+      into waiting
+      from pg_catalog.pg_locks l
+      join pg_catalog.pg_class c on c.oid = l.relation
+      join pg_catalog.pg_trigger t on t.tgrelid = c.oid and t.tgdeferrable
+      join pg_catalog.pg_proc p on p.oid = t.tgfoid
+      join pg_catalog.pg_constraint own on own.oid = t.tgconstraint
+      join pg_catalog.pg_constraint k on (k.conname, k.connamespace) = (own.conname, own.connamespace),
+           pg_catalog.format('%s.%I', k.connamespace::regnamespace, k.conname) name
+     where l.pid = pg_catalog.pg_backend_pid() and l.mode = 'RowExclusiveLock';
+    if waiting.has_trigger is not true then
         execute 'set constraints ' || pg_catalog.array_to_string(names, ', ') || ' immediate';
-    elsif triggers = 1 and trigger_names is not null then
-        execute 'set constraints ' || pg_catalog.array_to_string(trigger_names, ', ') || ' immediate';
+    elsif waiting.count = 1 and waiting.names is not null and not waiting.fires_itself then
+        execute 'set constraints ' || waiting.names || ' immediate';
         -- It may have queued other triggers, which write its table at the commit.
-        if is_initially_deferred then
-            execute 'set constraints ' || pg_catalog.array_to_string(trigger_names, ', ') || ' deferred';
+        if waiting.is_initially_deferred then
+            execute 'set constraints ' || waiting.names || ' deferred';
         end if;
     end if;
 end;

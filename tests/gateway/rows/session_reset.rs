@@ -281,6 +281,38 @@ async fn deferred_triggers_of_several_tables_keep_their_order() {
     assert_eq!(served.rows("entry").await, "(1,0) (2,2) (3,-2)");
 }
 
+#[tokio::test]
+async fn only_deferred_trigger_waits_for_the_commit_if_it_could_act_otherwise() {
+    let create = "
+        create table named (id int primary key); create table other (n int constraint same check (n > 0));
+        create table parent (id int primary key);
+        create table child (id int primary key references parent initially deferred);
+        create table fee (id int primary key, seen int);
+        create function adopt() returns trigger language plpgsql
+            as 'begin insert into parent values (new.id); return null; end';
+        create function charge() returns trigger language plpgsql as $$ begin
+            if new.id = 1 then insert into fee values (2); INSERT INTO public.fee values (3); end if;
+            update fee set seen = (select count(*) from fee) where id = new.id;
+            return null;
+        end $$;
+        create constraint trigger same after insert on named initially deferred
+            for each row execute function adopt();
+        create constraint trigger late after insert on child initially deferred
+            for each row execute function adopt();
+        create constraint trigger charge after insert on fee initially deferred
+            for each row execute function charge()";
+    let tables = ["named:fence=billing", "child:fence=billing", "fee:fence=billing"];
+    let mut served = ServedTables::start(&[create], &tables).await;
+    let requests = r#"
+        POST billing/tables/named | token: $t | {"id": 5} -> 201
+        POST billing/tables/child | token: $t | ({"id": 7}|[{"id": 7}]) -> 409 row-refused
+        POST billing/tables/fee | token: $t | {"id": 1} -> 201
+    "#;
+    served.as_holder(requests).await;
+    assert_eq!(served.rows("parent").await, "(5)");
+    assert_eq!(served.rows("fee").await, "(1,3) (2,3) (3,3)");
+}
+
 /// PL/pgSQL remembers the row type of the table, and a new table of the same name has another one.
 #[tokio::test]
 async fn function_that_uses_the_row_type_of_its_temporary_table_can_be_called_again() {

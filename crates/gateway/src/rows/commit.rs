@@ -3,7 +3,7 @@
 //! session if needed.
 //!
 //! A result can still have an outdated version if a deferred trigger changes its row at the commit. That
-//! is where a trigger runs if it belongs to another table, or is one of several.
+//! is where a trigger runs if it belongs to another table, or `fencegate.fire_deferred` leaves it.
 
 use fencegate::internal::database::postgres::column;
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
