@@ -4,9 +4,8 @@
 //! The table has 100,000 rows of 50 tenants. The rates count requests, and the filter of a list matches half
 //! of the rows. The other side does the work of each request in one statement.
 //!
-//! The manual's costs of hash partitions and of a large column are estimates from Postgres' processor time
-//! for 200 requests. With those partitions, Postgres plans each `PATCH` again. A large column costs time
-//! because the version is a hash of the whole row.
+//! The manual's cost of a large column is an estimate from Postgres' processor time for 200 requests. Such a
+//! column costs time because the version is a hash of the whole row.
 
 use std::time::Duration;
 
