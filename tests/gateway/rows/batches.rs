@@ -90,24 +90,27 @@ impl Queue {
         queued: usize,
         statement: &str,
     ) -> [HttpResponse; N] {
-        let mut blocker = self.occupy_connection().await;
+        let free_connection = self.occupy_connection().await;
         let responses = requests.map(|request| tokio::spawn(request.into_future()));
         until_queued(&self.client, queued).await;
         self.sql.must(statement).await;
-        blocker.must("commit").await;
+        free_connection.await;
         let mut responses = join_all(responses).await.into_iter();
         std::array::from_fn(|_| responses.next().unwrap().unwrap())
     }
 
-    /// Returns the session whose commit frees the gateway's connection.
-    async fn occupy_connection(&mut self) -> Session {
+    /// Returns a future that frees the gateway's connection when it is awaited.
+    async fn occupy_connection(&mut self) -> impl Future<Output = ()> + use<> {
         let mut blocker = self.backend.session().await;
         blocker.must("begin; select from gate for update").await;
-        tokio::spawn(self.request("gate PATCH gate/1", json!({"n": 1})).into_future());
+        let gate = tokio::spawn(self.request("gate PATCH gate/1", json!({"n": 1})).into_future());
         self.sql
             .until("select count(*) > 0 from pg_locks where not granted")
             .await;
-        blocker
+        async move {
+            blocker.must("commit").await;
+            gate.await.unwrap().expect(200);
+        }
     }
 
     async fn batched_writes(&self) -> usize {
@@ -357,7 +360,7 @@ async fn write_keeps_its_position_if_its_batch_fails() {
     let report = "create table report (like item including all); insert into report values (1, 'c', 0)";
     let tables = "item:fence-column=tenant,report:fence-column=tenant";
     let mut queue = Queue::start(&format!("{ITEMS}{report}"), tables).await;
-    let mut blocker = queue.occupy_connection().await;
+    let free_connection = queue.occupy_connection().await;
     let mut other = queue.backend.session().await;
     other.must("begin; select from report for update").await;
     let mut responses = Vec::new();
@@ -371,7 +374,7 @@ async fn write_keeps_its_position_if_its_batch_fails() {
         ));
         until_queued(&queue.client, responses.len()).await;
     }
-    blocker.must("commit").await;
+    free_connection.await;
     for (response, status) in responses.iter_mut().zip([200, 422]) {
         response.await.unwrap().expect(status);
     }
@@ -383,7 +386,7 @@ async fn write_keeps_its_position_if_its_batch_fails() {
 #[tokio::test]
 async fn failure_of_one_tenant_leaves_the_others_their_batches() {
     let mut queue = Queue::start(ITEMS, "item:fence-column=tenant").await;
-    let mut blocker = queue.occupy_connection().await;
+    let free_connection = queue.occupy_connection().await;
     let mut responses = Vec::new();
     for (request, n) in [
         ("a PATCH item/1", -1),
@@ -396,7 +399,7 @@ async fn failure_of_one_tenant_leaves_the_others_their_batches() {
         ));
         until_queued(&queue.client, responses.len()).await;
     }
-    blocker.must("commit").await;
+    free_connection.await;
     for (response, status) in responses.into_iter().zip([422, 422, 201, 201]) {
         response.await.unwrap().expect(status);
     }
