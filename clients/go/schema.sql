@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 141;
+    revision constant int := 142;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -240,7 +240,6 @@ as $$
         ('fence_state', 'fence'),
         ('fenced_session', null),
         ('fences', null),
-        ('fire_deferred', 'names'),
         ('follow_tables', ''),
         ('force_release', 'fence,number,reason,forced_by'),
         ('force_release', 'fence,number,reason,forced_by,lease_only'),
@@ -411,6 +410,7 @@ as $$
         ('require_tables_in', 'schema'),
         ('require_token', 'fence,token'),
         ('require_ttl', 'ttl'),
+        ('reread', 'query'),
         ('reserved_until', 't'),
         ('reset_for_tests', ''),
         ('reset_session', 'has_rolled_back'),
@@ -465,6 +465,7 @@ as $$
         ('troubled_leases', ''),
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
+        ('try_reread', 'query'),
         ('type_parts', 'types'),
         ('uncopied_refusal', ''),
         ('unfenced_tables', 'fence,writer'),
@@ -1558,7 +1559,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 141$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 142$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -8091,55 +8092,6 @@ end;
 $$;
 $file$;
 
--- sql/rows/fire_deferred.sql
-execute $file$
--- Runs these deferrable constraints and triggers of a table now, unless that could give another result than at
--- the commit. The gateway calls it to read a row as the table's own trigger leaves it, and to find the row of a
--- bulk write that a constraint rejects. Each name has the form `schema.name`.
---
--- `set constraints ... immediate` lets a trigger overtake the triggers and checks that were queued before it. It
--- also makes it run in the middle of a trigger that writes its table, where it sees half of that work. So
--- constraints run early only if no trigger can be waiting, and a trigger only if nothing else can.
---
--- The triggers inherit this procedure's settings, so it must not have any.
-create or replace procedure fencegate.fire_deferred(names text[])
-    language plpgsql
-as $$
-declare
-    waiting record;
-begin
-    -- A constraint can be waiting if the transaction has written a table that has one of its triggers. Its name
-    -- stands for all constraints of that name in the schema. Each partition has a copy of its parent's.
-    select pg_catalog.bool_or(own.contype = 't') as has_trigger,
-           pg_catalog.count(distinct (k.conname, coalesce(pg_catalog.pg_partition_root(k.conrelid), k.conrelid))),
-           pg_catalog.string_agg(distinct name, ', ') filter (where name = any (names)) as names,
-           pg_catalog.bool_and(k.condeferred) as is_initially_deferred,
-           -- Such a trigger would run in the middle of itself.
-           pg_catalog.bool_or(t.tgtype & 4 = 4 and exists (
-               select from pg_catalog.regexp_matches(p.prosrc, 'insert\s+into\s+(?:[^\s(]+\.)?"?([^\s"(]+)', 'gi') m
-                where pg_catalog.lower(m[1] collate "C") = pg_catalog.lower(c.relname))) as fires_itself
-      into waiting
-      from pg_catalog.pg_locks l
-      join pg_catalog.pg_class c on c.oid = l.relation
-      join pg_catalog.pg_trigger t on t.tgrelid = c.oid and t.tgdeferrable
-      join pg_catalog.pg_proc p on p.oid = t.tgfoid
-      join pg_catalog.pg_constraint own on own.oid = t.tgconstraint
-      join pg_catalog.pg_constraint k on (k.conname, k.connamespace) = (own.conname, own.connamespace),
-           pg_catalog.format('%s.%I', k.connamespace::regnamespace, k.conname) name
-     where l.pid = pg_catalog.pg_backend_pid() and l.mode = 'RowExclusiveLock';
-    if waiting.has_trigger is not true then
-        execute 'set constraints ' || pg_catalog.array_to_string(names, ', ') || ' immediate';
-    elsif waiting.count = 1 and waiting.names is not null and not waiting.fires_itself then
-        execute 'set constraints ' || waiting.names || ' immediate';
-        -- It may have queued other triggers, which write its table at the commit.
-        if waiting.is_initially_deferred then
-            execute 'set constraints ' || waiting.names || ' deferred';
-        end if;
-    end if;
-end;
-$$;
-$file$;
-
 -- sql/rows/is_same_json.sql
 execute $file$
 -- Returns whether two JSON texts differ only in white space and in the escapes of their strings. A client that parses
@@ -8187,6 +8139,25 @@ begin
         raise exception using message = message, errcode = code, hint = pg_catalog.to_json(subject);
     end if;
     raise exception using message = message, errcode = code, column = pg_catalog.to_json(subject);
+end;
+$$;
+$file$;
+
+-- sql/rows/reread.sql
+execute $file$
+-- Runs a query of the gateway that reads a written row again, and returns its only value. `set local` statements
+-- may precede the query.
+--
+-- The gateway calls this in a cursor, which has the snapshot of its declaration. A volatile function takes a new
+-- one, and so sees what deferred triggers have written since.
+create or replace function fencegate.reread(query text) returns text
+    language plpgsql volatile
+as $$
+declare
+    value text;
+begin
+    execute query into value;
+    return value;
 end;
 $$;
 $file$;
@@ -8556,6 +8527,24 @@ begin
         select name from (values ('insert', inserts), ('update', updates), ('key_update', updates | key_updates),
                                  ('delete', deletes)) command (name, bits)
          where unproved & bits = 0);
+end;
+$$;
+$file$;
+
+-- sql/rows/try_reread.sql
+execute $file$
+-- Like fencegate.reread, but returns null if the query fails, for example because a function of the request has
+-- changed the role or a setting.
+create or replace function fencegate.try_reread(query text) returns text
+    language plpgsql volatile
+as $$
+declare
+    value text;
+begin
+    execute query into value;
+    return value;
+exception when others then
+    return null;
 end;
 $$;
 $file$;
@@ -10751,18 +10740,18 @@ $file$;
 -- sql/rows/grants.sql
 execute $file$
 -- The functions of this folder run with the rights of their caller.
-grant execute on routine
+grant execute on function
     fencegate.catalog_version(oid[], oid[], oid[]),
     fencegate.claim_idempotency_key(bytea),
     fencegate.code_version(oid, oid[], oid[]),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.enter_batch(text[], text[], text[]),
-    fencegate.fire_deferred(text[]),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
     fencegate.reject_request(text, text[]),
+    fencegate.reread(text),
     fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
@@ -10772,6 +10761,7 @@ grant execute on routine
     fencegate.store_answer(text, text, bigint[], boolean[], text[], text, float8),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
+    fencegate.try_reread(text),
     fencegate.type_parts(oid[]),
     fencegate.value_in_utc(text, anyelement),
     fencegate.version_of(anyelement)

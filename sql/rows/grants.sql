@@ -1,16 +1,16 @@
 -- The functions of this folder run with the rights of their caller.
-grant execute on routine
+grant execute on function
     fencegate.catalog_version(oid[], oid[], oid[]),
     fencegate.claim_idempotency_key(bytea),
     fencegate.code_version(oid, oid[], oid[]),
     fencegate.custom_setting_names(),
     fencegate.definition_hash(oid[], oid[], oid[]),
     fencegate.enter_batch(text[], text[], text[]),
-    fencegate.fire_deferred(text[]),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
     fencegate.reject_request(text, text[]),
+    fencegate.reread(text),
     fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
@@ -20,6 +20,7 @@ grant execute on routine
     fencegate.store_answer(text, text, bigint[], boolean[], text[], text, float8),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
+    fencegate.try_reread(text),
     fencegate.type_parts(oid[]),
     fencegate.value_in_utc(text, anyelement),
     fencegate.version_of(anyelement)

@@ -110,23 +110,24 @@ pub async fn autocommit(connection: &mut PgConnection, statement: super::PgQuery
 /// # Cancel safety
 /// The transaction may or may not be committed.
 pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]) -> CommitOutcome {
-    send_and_clean_up(connection, last_statements, None).await.0
+    send_and_clean_up(connection, last_statements, &[]).await.0
 }
 
-/// Like [`send`], and runs the statement `cleanup` in a transaction that follows at once, in the same round
-/// trip. Its failure does not change the outcome, and leaves that transaction open. Also returns whether
+/// Like [`send`], and runs the statements `cleanup` in a transaction that follows at once, in the same round
+/// trip. Their failure does not change the outcome, and leaves that transaction open. Also returns whether
 /// everything after the commit has succeeded.
 pub async fn send_and_clean_up(
     connection: &mut PgConnection,
     last_statements: &[&str],
-    cleanup: Option<&str>,
+    cleanup: &[&str],
 ) -> (CommitOutcome, bool) {
     let mut statements = [&[FIRST_STATEMENT], last_statements].concat();
     let before_commit = statements.len();
-    match cleanup {
-        Some(cleanup) => statements.extend(["commit and chain", cleanup, "commit"]),
-        None => statements.push("commit"),
+    if !cleanup.is_empty() {
+        statements.push("commit and chain");
+        statements.extend(cleanup);
     }
+    statements.push("commit");
     // sqlx cannot be told that its transaction is over. Begin an empty one for sqlx to roll back.
     if connection.is_in_transaction() {
         statements.push("begin");
@@ -137,7 +138,6 @@ pub async fn send_and_clean_up(
         loop {
             match results.try_next().await {
                 Ok(Some(Either::Left(_))) => completed += 1,
-                Ok(Some(Either::Right(_))) if completed > before_commit => {}
                 Ok(Some(Either::Right(row))) => rows.push(row),
                 Ok(None) => return Ok(true),
                 // A cancel that arrives during a commit hits whatever comes next.

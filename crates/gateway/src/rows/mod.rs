@@ -19,17 +19,13 @@ mod generated_fence;
 mod list;
 mod read;
 mod read_request;
+mod reread;
 mod returned_row;
 mod row_request;
 mod single;
 mod sort_order;
 mod types;
 mod whole_number;
-
-use std::collections::{BTreeMap, BTreeSet};
-
-use fencegate::internal::api::store_types::RowKey;
-use sqlx::AssertSqlSafe;
 
 pub(crate) use self::{
     batch::RowBatches,
@@ -41,6 +37,7 @@ use self::{
     bulk::Bulk,
     catalog::{DefinitionChecks, TableDefinition},
     failure::classify,
+    reread::Rereads,
 };
 use crate::{
     model::{Operation, Transaction},
@@ -48,7 +45,7 @@ use crate::{
         caller::Caller,
         idempotency::RequestKey,
         request_session::RequestSession,
-        statement::{Parameters, enter_fences, literal},
+        statement::{Parameters, enter_fences},
     },
 };
 
@@ -62,35 +59,14 @@ pub(crate) struct RowWriter<'a> {
     has_entered: bool,
     /// Whether one operation may change the row of another.
     has_side_effects: bool,
-    /// The rereads of rows whose tables have late effects, such as `after` triggers. They are sent with the
-    /// commit, and an error fails it.
+    /// The rows that may change again before the transaction ends.
     rereads: Rereads<'a>,
-    /// The rereads of the other rows, if operations have side effects. An error in them does not fail the
-    /// transaction.
-    optional_rereads: Rereads<'a>,
-    /// Kept to find the row that a deferred constraint rejects.
+    /// Kept to read its rows again, and to find the row that the commit rejects.
     written_bulk: Option<Bulk<'a>>,
     /// The idempotency key, unless an operation's statement stores it.
     key: Option<&'a RequestKey<'a>>,
     /// The key that the statement which enters the fences has to claim first.
     unclaimed_key: Option<&'a RequestKey<'a>>,
-}
-
-/// The reread for the last write of each row, keyed by table and row key.
-type Rereads<'a> = BTreeMap<(&'a str, RowKey), Reread<'a>>;
-
-/// SQL expressions without parameters that read a written row again, after triggers and function calls. They
-/// are null if the row is gone. They reject the request if the table has late effects, and the row has moved
-/// to another fence.
-struct Reread<'a> {
-    /// The index of the operation.
-    index: usize,
-    /// For whom the row was written. A policy may hide it from the transaction's other callers.
-    caller: Option<Caller>,
-    /// The triggers of the row's table that have to run first.
-    deferrable_triggers: &'a [String],
-    version: String,
-    json: Option<String>,
 }
 
 impl<'a> RowWriter<'a> {
@@ -109,8 +85,7 @@ impl<'a> RowWriter<'a> {
             transaction,
             has_entered: transaction.has_records(),
             has_side_effects: has_side_effects(definitions, &transaction.operations),
-            rereads: BTreeMap::new(),
-            optional_rereads: BTreeMap::new(),
+            rereads: Rereads::new(),
             written_bulk: None,
             key,
             unclaimed_key: key.filter(|_| !has_claimed),
@@ -167,24 +142,6 @@ impl<'a> RowWriter<'a> {
         }
         Ok(())
     }
-
-    /// Runs these deferred constraints and triggers now: see [`firing_statement`].
-    async fn fire_deferred(&mut self, names: impl IntoIterator<Item = &String>) -> Result<(), sqlx::Error> {
-        if let Some(statement) = firing_statement(names) {
-            let query = sqlx::query(AssertSqlSafe(statement)).persistent(false);
-            self.session.fetch(query).await?;
-        }
-        Ok(())
-    }
-}
-
-/// Returns the statement that runs these deferred constraints and triggers now, if there are any:
-/// `call fencegate.fire_deferred(array['public.balance', 'public.number'])`. They still wait for the commit
-/// if they would otherwise run in another order than in psql.
-fn firing_statement<'n>(names: impl IntoIterator<Item = &'n String>) -> Option<String> {
-    let names = BTreeSet::from_iter(names.into_iter().map(|name| literal(Some(name))));
-    let list = Vec::from_iter(names).join(", ");
-    (!list.is_empty()).then(|| format!("call fencegate.fire_deferred(array[{list}])"))
 }
 
 /// Returns whether there are several operations, and one of them can write more than its own row.

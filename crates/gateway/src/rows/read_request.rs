@@ -84,7 +84,7 @@ impl<S: Selection> Request for ReadRequest<'_, S> {
         let result = self.selection.read(self, session).await;
         // A view may call a function that writes, so commit as psql would.
         if result.is_ok() && session.caller().is_some() {
-            session.commit(&[]).await.map_err(classify)?;
+            session.commit().await.map_err(classify)?;
         }
         // A holder that has lost its lease has to learn that first.
         if let Some(token) = self.reader.token

@@ -11,11 +11,12 @@
 use fencegate::internal::database::SqlState;
 
 use super::{
-    Reread, RowWriter,
+    RowWriter,
     builder::{ROW_JSON, ROW_VERSION, Scope, StatementBuilder, at_most},
     catalog::DefinitionChecks,
     failure::{self, malformed_result},
     generated_fence::FenceInputs,
+    reread::Reread,
     returned_row::{self, ReturnedRow},
     row_request::{RowRequest, WriteParts, without_row},
 };
@@ -62,18 +63,11 @@ impl<'a> RowWriter<'a> {
         };
         if let Some(key) = returned.key.as_ref().filter(|_| self.needs_reread(scope.table)) {
             let row = (scope.table.identifier.as_str(), key.clone());
-            let reread = (!is_deleted)
-                .then(|| self.reread(scope, index, key))
-                .transpose()?;
-            let rereads = if scope.table.has_late_effects {
-                &mut self.rereads
+            if is_deleted {
+                self.rereads.remove(&row);
             } else {
-                &mut self.optional_rereads
-            };
-            match reread {
-                Some(reread) => rereads.insert(row, reread),
-                None => rereads.remove(&row),
-            };
+                self.rereads.insert(row, self.reread(scope, index, key)?);
+            }
         }
         Ok(returned.into_result(change, request.result_key, existed))
     }
@@ -235,7 +229,7 @@ impl<'a> RowWriter<'a> {
         ))
     }
 
-    fn reread(&self, scope: Scope<'a>, index: usize, key: &RowKey) -> Result<Reread<'a>, RowError> {
+    fn reread(&self, scope: Scope<'a>, index: usize, key: &RowKey) -> Result<Reread, RowError> {
         let mut sql = StatementBuilder::with_literals(scope);
         let table = &scope.table.identifier;
         let has_key = sql.has_key(&scope.key(key)?);
@@ -246,7 +240,7 @@ impl<'a> RowWriter<'a> {
             sql.is_own()
         };
         let select = |value: &str| {
-            format!("(select case when {is_own} then {value} end from {table} t where {has_key} limit 1)")
+            format!("select case when {is_own} then {value} end from {table} t where {has_key}")
         };
         let json = || select(&at_most(self.transaction.limits.max_length, ROW_JSON));
         Ok(Reread {
@@ -256,8 +250,8 @@ impl<'a> RowWriter<'a> {
                 .caller()
                 .filter(|_| scope.table.has_row_security)
                 .cloned(),
-            deferrable_triggers: &scope.table.deferrable_triggers,
-            version: select("fencegate.version_of(t.*)"),
+            is_optional: !scope.table.has_late_effects,
+            version: Some(select("fencegate.version_of(t.*)")),
             json: self.transaction.returns_rows.then(json),
         })
     }

@@ -18,7 +18,7 @@ pub(crate) struct Caller {
 impl Caller {
     /// Returns the statements that make the settings, until the end of the transaction. `previous` is the
     /// caller of the transaction's previous operation.
-    pub(super) fn statements(&self, previous: Option<&Self>) -> String {
+    pub(crate) fn statements(&self, previous: Option<&Self>) -> String {
         let (client, fence) = (constant(&self.client), constant(self.fence.as_str()));
         let mut statements =
             format!("set local fencegate.client = {client}; set local fencegate.fence = {fence}");

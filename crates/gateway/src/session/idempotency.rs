@@ -129,7 +129,7 @@ impl<'a> RequestKey<'a> {
             body: bodies.next().flatten(),
         });
         let outcome = replay(self.transaction, answer.fingerprint, written.collect())?;
-        session.commit(&[]).await?;
+        session.commit().await?;
         Ok(Some(outcome))
     }
 
@@ -166,14 +166,6 @@ fn split_bodies(stored: Option<String>, operations: usize) -> Result<Vec<Option<
             .map_err(|_| DatabaseError::Corrupt("an answer with malformed results".into())),
         body => Ok(vec![body; operations]),
     }
-}
-
-/// Sends the JSON of an answer ahead of the commit, and returns its expression. The statements that are sent
-/// with a commit have no parameters, and their text can appear in the server's log.
-pub(crate) async fn send_body(session: &mut RequestSession, body: &str) -> Result<String, sqlx::Error> {
-    let query = sqlx::query("select pg_catalog.set_config('fencegate.body', $1, true) is null");
-    session.fetch(query.bind(body)).await?;
-    Ok("pg_catalog.current_setting('fencegate.body')".into())
 }
 
 /// Deletes expired keys, and returns their number.

@@ -89,7 +89,7 @@ enum ConnectionFailure {
     Stale,
     /// Postgres has terminated it at its `transaction_timeout`.
     TimedOut,
-    /// The request is over, but the reset after it has failed.
+    /// The request has committed, but a statement after the commit has failed.
     NotReset,
     Broken,
 }
@@ -310,16 +310,33 @@ impl RequestSession {
         self.settle(outcome, TransactionState::Idle)
     }
 
-    /// Sends these statements and commits, if a transaction is open. Returns their rows. The commit ends the
-    /// request, so it also resets the session.
-    pub(crate) async fn commit(&mut self, last_statements: &[&str]) -> Result<Vec<PgRow>, sqlx::Error> {
+    /// Sets a setting until the end of the transaction. That is the way to pass a user's data to the
+    /// statements that are sent with the commit: they have no parameters, and can appear in the server's log.
+    pub(crate) async fn set_local(&mut self, name: &str, value: &str) -> Result<(), sqlx::Error> {
+        let query = sqlx::query("select pg_catalog.set_config($1, $2, true) is null");
+        self.fetch(query.bind(name).bind(value)).await.map(drop)
+    }
+
+    /// Commits, if a transaction is open. The commit ends the request, so it also resets the session.
+    pub(crate) async fn commit(&mut self) -> Result<(), sqlx::Error> {
+        self.commit_between(&[], &[]).await.map(drop)
+    }
+
+    /// Like [`Self::commit`], with further statements in the same round trip. Returns their rows, followed by
+    /// that of the reset. If a statement after the commit fails, only its rows and the later ones are missing.
+    pub(crate) async fn commit_between(
+        &mut self,
+        before: &[&str],
+        after: &[&str],
+    ) -> Result<Vec<PgRow>, sqlx::Error> {
         if !self.is_in_transaction() {
             return Ok(Vec::new());
         }
         self.state = TransactionState::Committing;
         let reset = self.caller.as_ref();
         let reset = reset.map(|_| session_reset::reset(self.has_rolled_back));
-        let sent = database::send_and_clean_up(self.session.connection(), last_statements, reset.as_deref());
+        let cleanup = Vec::from_iter(after.iter().copied().chain(reset.as_deref()));
+        let sent = database::send_and_clean_up(self.session.connection(), before, &cleanup);
         let (outcome, is_clean) = Box::pin(sent).await;
         if matches!(outcome, CommitOutcome::Committed(_)) {
             self.is_saved |= self.caller.take().is_some() && !self.is_pooled;

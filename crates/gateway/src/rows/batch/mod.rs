@@ -259,7 +259,7 @@ impl Request for RowBatch<'_> {
         }
         session.begin_if_needed().await?;
         let returned = session.write(query).await.map_err(classify)?;
-        session.commit(&[]).await.map_err(classify)?;
+        session.commit().await.map_err(classify)?;
         let mut rows = column(&self.writes, |_| None);
         for row in &returned {
             read_row(row, &mut rows).ok_or_else(malformed_result)?;

@@ -4,11 +4,13 @@
 //! gets the original error, because a prefix can also fail for other reasons, such as a reference to a later
 //! row.
 //!
-//! Each attempt is rolled back, but can use up sequence values.
+//! Each attempt runs the deferred constraints and triggers at once. It is rolled back, but can use up sequence
+//! values.
 
 use fencegate::internal::database::SqlState;
+use sqlx::AssertSqlSafe;
 
-use super::{BEGIN_STATEMENT, Bulk, BulkError, in_row};
+use super::{BEGIN_BULK, BEGIN_STATEMENT, Bulk, BulkError, in_row};
 use crate::{
     model::StoreError,
     rows::{RowWriter, failure},
@@ -24,8 +26,21 @@ enum Replay {
 }
 
 impl<'a> RowWriter<'a> {
+    /// Like [`Self::explain`], for a failed commit, which has taken the savepoints along.
+    pub(in crate::rows) async fn explain_commit(
+        &mut self,
+        bulk: &Bulk<'a>,
+        error: sqlx::Error,
+    ) -> StoreError {
+        if self.session.is_usable() && self.session.begin("begin", &BEGIN_BULK).await.is_ok() {
+            self.explain(bulk, error).await
+        } else {
+            failure::classify(error)
+        }
+    }
+
     /// Returns the error for the caller, with its row and column if they can be found.
-    pub(in crate::rows) async fn explain(&mut self, bulk: &Bulk<'a>, error: sqlx::Error) -> StoreError {
+    pub(super) async fn explain(&mut self, bulk: &Bulk<'a>, error: sqlx::Error) -> StoreError {
         let Some(index) = self.locate(bulk, &error).await else {
             return failure::classify(error);
         };
@@ -72,6 +87,10 @@ impl<'a> RowWriter<'a> {
         if has_other_error && SqlState::ForeignKeyViolation.matches(error) {
             return None;
         }
+        // No attempt has had the error yet, and perhaps none can.
+        if failing == indexes.len() && self.try_rows(bulk, &indexes, error).await? != Replay::SameError {
+            return None;
+        }
         let index = indexes.remove(passing);
         // A trigger that sees all rows, such as one that checks a sum, may reject any subset of them. So only
         // blame this row if the write succeeds without it.
@@ -90,7 +109,15 @@ impl<'a> RowWriter<'a> {
         let first = bulk.next_source(indexes).await.ok()?;
         let write = async {
             self.write_rows(bulk, indexes, first).await?;
-            Ok(self.fire_deferred(bulk.deferrable_constraints()).await?)
+            let reread = bulk.reread_query(self.transaction);
+            for statement in ["set constraints all immediate"]
+                .into_iter()
+                .chain(reread.as_deref())
+            {
+                let query = sqlx::query(AssertSqlSafe(statement)).persistent(false);
+                self.session.fetch(query).await?;
+            }
+            Ok(())
         };
         match write.await {
             Ok(()) => Some(Replay::Written),

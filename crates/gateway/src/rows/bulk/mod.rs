@@ -33,9 +33,12 @@ use super::{
     generated_fence::{FenceInputs, OmittedInput},
 };
 use crate::{
-    model::{BulkOperation, Resolution, StoreError, WriteResult, WrittenRows},
+    model::{BulkOperation, Resolution, StoreError, Transaction, WriteResult, WrittenRows},
     session::statement::{RequestRejection, all_of},
 };
+
+/// Has the keys of the written rows until the commit, as a JSON array.
+const KEYS_SETTING: &str = "fencegate.written_keys";
 
 /// Sets a savepoint, so that the next statement can be rolled back alone.
 const BEGIN_STATEMENT: &str = "savepoint bulk_statement";
@@ -166,14 +169,12 @@ impl<'a> RowWriter<'a> {
             let next = &next[..next.len().min(max_length)];
             source = bulk.next_source(next).await.map_err(BulkError::Value)?;
         }
-        let rows = if bulk.needs_keys {
-            self.fire_deferred(&bulk.scope.table.deferrable_triggers).await?;
-            self.read_again(bulk.scope, keys).await?
-        } else {
-            None
-        };
+        if bulk.needs_keys {
+            let keys = format!("[{}]", keys.join(","));
+            self.session.set_local(KEYS_SETTING, &keys).await?;
+        }
         Ok(WriteResult {
-            body: Some(rows.unwrap_or_else(|| serde_json::json!(counts).to_string())),
+            body: Some(serde_json::json!(counts).to_string()),
             ..WriteResult::new(None, counts.inserted == 0)
         })
     }
@@ -214,40 +215,37 @@ impl<'a> RowWriter<'a> {
         // table.
         self.session.fetch(query.persistent(!bulk.is_upsert())).await
     }
+}
 
-    /// Checks that no trigger has moved a row to another fence, and returns the rows if the caller wants
-    /// them.
-    async fn read_again(
-        &mut self,
-        scope: Scope<'a>,
-        keys: Vec<String>,
-    ) -> Result<Option<String>, sqlx::Error> {
-        let mut sql = StatementBuilder::new(scope);
-        let keys = sql.parameters.text(format!("[{}]", keys.join(",")));
-        let has_key = all_of(scope.table.key.iter().enumerate().map(|(index, name)| {
+impl<'a> Bulk<'a> {
+    /// Returns the query that checks that no trigger has moved a written row to another fence, if that is
+    /// possible. Its value is the rows if the caller wants them, and otherwise null.
+    pub(super) fn reread_query(&self, transaction: &Transaction) -> Option<String> {
+        if !self.needs_keys {
+            return None;
+        }
+        let mut sql = StatementBuilder::with_literals(self.scope);
+        let has_key = all_of(self.scope.table.key.iter().enumerate().map(|(index, name)| {
             let value = sql.cast(name, &format!("(w.key ->> {index})"));
             sql.compare(name, "=", &value)
         }));
         let is_own = sql.require_own();
-        let returns_rows = self.transaction.returns_rows;
-        let json = if returns_rows { ROW_JSON } else { "null" };
-        let json = format!(
-            "(select '[' || coalesce(string_agg(case when {is_own} then {json} end, ',' order by w.n), '') || ']'
-                from pg_catalog.json_array_elements({keys}::json) with ordinality w (key, n)
-                join {} t on {has_key})",
-            scope.table.identifier
+        let rows = format!(
+            "pg_catalog.json_array_elements(pg_catalog.current_setting('{KEYS_SETTING}')::json)
+             with ordinality w (key, n) join {} t on {has_key}",
+            self.scope.table.identifier
         );
-        let json = at_most(self.transaction.limits.max_length, &json);
-        let query = sql.finish(format!("select {json}")).into_query();
-        let rows = self.session.fetch(query.persistent(false)).await?;
-        let json = rows.first().filter(|_| returns_rows).map(|row| row.try_get(0));
-        json.transpose()
-    }
-}
-
-impl<'a> Bulk<'a> {
-    pub(super) fn deferrable_constraints(&self) -> &'a [String] {
-        &self.scope.table.deferrable_constraints
+        if !transaction.returns_rows {
+            return Some(format!(
+                "select max(case when {is_own} then null::text end) from {rows}"
+            ));
+        }
+        let json = format!("string_agg(case when {is_own} then {ROW_JSON} end, ',' order by w.n)");
+        let json = format!("(select '[' || coalesce({json}, '') || ']' from {rows})");
+        Some(format!(
+            "select {}",
+            at_most(transaction.limits.max_length, &json)
+        ))
     }
 
     fn is_upsert(&self) -> bool {

@@ -42,8 +42,6 @@ pub(super) struct RelationDescription {
     has_citus: bool,
     has_late_effects: bool,
     has_side_effects: bool,
-    deferrable_constraints: Vec<String>,
-    deferrable_triggers: Vec<String>,
     has_plain_reads: bool,
     has_plain_writes: bool,
     plain_commands: Vec<Command>,
@@ -72,10 +70,6 @@ pub(in crate::rows) struct TableDefinition {
     pub has_late_effects: bool,
     /// Whether a write can change other rows, by a trigger, a rule or a foreign key.
     pub has_side_effects: bool,
-    /// The names of the constraints that may wait for the commit, quoted for SQL.
-    pub deferrable_constraints: Vec<String>,
-    /// Those of them that are triggers, and so can change a row.
-    pub deferrable_triggers: Vec<String>,
     /// Whether a read, and every write, runs no code of the user's: see `sql/rows/table_code.sql`.
     pub has_plain_reads: bool,
     pub has_plain_writes: bool,
@@ -238,8 +232,6 @@ impl TableDefinition {
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
             has_side_effects: relation.has_side_effects,
-            deferrable_constraints: relation.deferrable_constraints,
-            deferrable_triggers: relation.deferrable_triggers,
             has_plain_reads: relation.has_plain_reads,
             has_plain_writes: relation.has_plain_writes,
             plain_commands: relation.plain_commands,

@@ -85,13 +85,6 @@ with recursive named (name, is_other, oid) as (
     select k.conrelid, k.confkey from own_trigger t,
            lateral (select * from pg_constraint k where k.oid = t.tgconstraint offset 0) k
      where k.confrelid = t.tgrelid and t.tgrelid = (select oid from relation)
-), deferrable_constraint (name, is_trigger) as (
-    -- A constraint of a partition follows that of its parent. A rule may write the other scanned tables.
-    select distinct format('%s.%I', k.connamespace::regnamespace, k.conname), k.contype = 't'
-      from pg_constraint k
-     where k.conrelid = any (array(table scanned)) and k.condeferrable
-       and (k.conparentid = 0 or k.conrelid = (select oid from relation))
-       and has_schema_privilege(k.connamespace, 'usage')
 ), code as (
     select t.* from relation c, fencegate.table_code(c.oid) t
 ), root_type (oid) as (
@@ -132,8 +125,6 @@ with recursive named (name, is_other, oid) as (
         'has_side_effects', c.relhasrules or exists (
             select from own_trigger t
              where not t.tgisinternal or t.tgfoid::regproc::text ~ '^"RI_FKey_(cascade|setnull|setdefault)_'),
-        'deferrable_constraints', array(select name from deferrable_constraint order by 1),
-        'deferrable_triggers', array(select name from deferrable_constraint where is_trigger order by 1),
         'has_plain_reads', (select has_plain_reads from code),
         'has_plain_writes', (select has_plain_writes from code),
         'plain_commands', (select plain_commands from code),
