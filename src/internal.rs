@@ -4,24 +4,11 @@
 pub mod api {
     pub mod bodies {
         pub use crate::api::bodies::{
-            CallOperationRequest, CompleteOperationRequest, DependencyHealth, FailedLine, FenceInfo,
-            FenceStatus, GatewayHealth, HistoryEntry, JsonText, LOCK_MAY_REMAIN, LeaseResponse,
-            MAX_REQUEST_WAIT, NOTHING_RELEASED, OperationKind, OperationRequest, OperationResult,
-            ProblemDetails, RUN_REASON, RUN_SUCCEEDED, RecordEntry, RejectionInfo, RowOperationKind,
-            RowOperationRequest, SENT_PATH, ScheduledTimeList, ServerHealth, ShareResponse,
+            CallOperationRequest, CompleteOperationRequest, JsonText, LOCK_MAY_REMAIN, LeaseResponse,
+            MAX_REQUEST_WAIT, NOTHING_RELEASED, OperationKind, OperationRequest, RUN_REASON, RUN_SUCCEEDED,
+            RowOperationKind, RowOperationRequest, SENT_PATH, ScheduledTimeList, ShareResponse,
             TransactionResult, WrittenRecord, WrittenRow, milliseconds, rfc3339,
         };
-    }
-
-    pub mod overview {
-        pub use crate::api::overview::{
-            ClientInfo, JobInfo, OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, Overview, TableRefusalInfo,
-            check_lock_service, describe_servers,
-        };
-    }
-
-    pub mod store_types {
-        pub use crate::api::store_types::{Condition, Record, RowKey, Value, Version, WrittenRows};
     }
 
     pub mod violation {
@@ -41,20 +28,16 @@ pub mod database {
 
     pub mod postgres {
         pub use crate::database::postgres::{
-            CommitOutcome, LOCAL_NAME_PATTERN, PgQuery, PgSession, PoolLimits, PoolSize, PrimaryPool,
-            SQL_NAME_PATTERN, STATEMENT_TIMEOUT, Timestamp, WRITE_MAX_IDLE_WITHOUT_PING, acquire, autocommit,
-            begin, begin_statement, begin_with, begin_without_standby_check, column, commit,
-            commit_within_deadline, connect, connection_limit, is_from_foreign_server,
-            is_from_read_only_server, is_usable_after, one, optional, rows, run_alone, send_and_clean_up,
-            within,
+            CommitOutcome, PgQuery, PgSession, PoolLimits, PoolSize, STATEMENT_TIMEOUT, Timestamp,
+            WRITE_MAX_IDLE_WITHOUT_PING, acquire, autocommit, begin, begin_statement, begin_with,
+            begin_without_standby_check, column, commit, commit_within_deadline, connect, connection_limit,
+            is_from_foreign_server, is_from_read_only_server, is_usable_after, one, optional, rows,
+            run_alone, send_and_clean_up, within,
         };
     }
 
     pub mod schema {
-        pub use crate::database::schema::{
-            REVISION, SCRIPT, check_migrated, migrate, migrate_with, replaced_functions, revoked_functions,
-            source_file,
-        };
+        pub use crate::database::schema::{REVISION, SCRIPT, check_migrated, migrate_with};
     }
 
     pub mod sqlite {
@@ -64,8 +47,9 @@ pub mod database {
 
 pub mod fence {
     pub use crate::fence::{
-        AcquireRequest, Acquisition, Fence, ForceOptions, LostProtection, MisplacedToken, NameFilter,
-        ProtectedTable, RunRequest, RunState, ShareRequest, TakeCondition, TakeRequest, Verdict,
+        AcquireRequest, Acquisition, Fence, ForceOptions, JobStatus, LostProtection, MisplacedToken,
+        NameFilter, ProtectedTable, RunRequest, RunState, ShareRequest, TableRefusal, TakeCondition,
+        TakeRequest, TroubledFence, Verdict,
     };
 
     pub mod postgres {
@@ -74,7 +58,7 @@ pub mod fence {
 
     pub mod rejections {
         pub use crate::fence::rejections::{
-            Rejection, RejectionLog, RejectionSource, WriteTarget, rejection_reason,
+            Rejection, RejectionLog, RejectionSource, StoredRejection, WriteTarget, rejection_reason,
         };
     }
 
@@ -107,28 +91,22 @@ pub mod lease {
 
 pub mod lock {
     pub use crate::lock::{
-        Attempt, DEFAULT_PREFIX, Facts, LocalQueues, Lock, LockRequest, LockService, LockServiceAdmin,
-        RequestTimeout, Server, Term,
+        Attempt, Facts, Lock, LockRequest, LockService, LockServiceAdmin, RequestTimeout, Server, Term,
     };
 
     #[cfg(feature = "etcd")]
     pub mod etcd {
-        pub use crate::lock::etcd::{EtcdLocks, EtcdUrl};
+        pub use crate::lock::etcd::EtcdUrl;
     }
 
     #[cfg(feature = "redis")]
     pub mod redis {
-        pub use crate::lock::redis::{RedisLocks, RedisTarget, RedisUrl};
-    }
-
-    #[cfg(feature = "redis")]
-    pub mod redlock {
-        pub use crate::lock::redlock::Redlock;
+        pub use crate::lock::redis::RedisUrl;
     }
 
     #[cfg(feature = "zookeeper")]
     pub mod zookeeper {
-        pub use crate::lock::zookeeper::{ZookeeperLocks, ZookeeperUrl};
+        pub use crate::lock::zookeeper::ZookeeperUrl;
     }
 }
 
@@ -144,7 +122,7 @@ pub mod net {
 
 pub mod runtime {
     pub mod background_release {
-        pub use crate::runtime::background_release::{UndoGuard, retry, retry_until, wait_for_releases};
+        pub use crate::runtime::background_release::{UndoGuard, retry, retry_until};
     }
 
     pub mod clock {
@@ -158,8 +136,8 @@ pub mod runtime {
 
 pub mod text {
     pub use crate::text::{
-        MAX_FILE_MIB, decode, for_terminal, parse_duration, quote, read_bytes, read_file, read_limited,
-        shell_word, stray_character, trim, unquote,
+        MAX_FILE_MIB, decode, parse_duration, quote, read_bytes, read_file, read_limited, shell_word,
+        stray_character, trim, unquote,
     };
 }
 

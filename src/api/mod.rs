@@ -2,8 +2,6 @@
 
 #[cfg(feature = "client-base")]
 pub(crate) mod bodies;
-#[cfg(feature = "client-base")]
-pub(crate) mod overview;
 pub(crate) mod problem_details;
 #[cfg(feature = "client-base")]
 pub(crate) mod store_types;

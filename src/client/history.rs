@@ -8,10 +8,7 @@ use serde::Deserialize;
 
 use super::{Client, ClientError, HistoryEntry, path};
 use crate::{
-    api::{
-        bodies::{ScheduledTimeInfo, ScheduledTimeList},
-        overview::Overview,
-    },
+    api::bodies::{ScheduledTimeInfo, ScheduledTimeList},
     types::name::FenceName,
 };
 
@@ -61,9 +58,13 @@ impl Client {
         Ok(answer.since_success_ms.map(Duration::from_millis))
     }
 
-    /// Returns the overview of the fences with a prefix.
+    /// Returns the overview of the fences with a prefix. The gateway's crate has its type.
     #[doc(hidden)]
-    pub async fn overview(&self, prefix: &str, limit: u32) -> Result<Overview, ClientError> {
+    pub async fn overview<T: serde::de::DeserializeOwned>(
+        &self,
+        prefix: &str,
+        limit: u32,
+    ) -> Result<T, ClientError> {
         let query = [("prefix", prefix.to_owned()), ("limit", limit.to_string())];
         let request = self.request(Method::GET, "/v1/troubles").query(&query);
         self.send(request).await?.json()

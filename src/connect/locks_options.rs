@@ -75,7 +75,7 @@ impl LocksOptions {
         let locks = locks.map(str::to_owned);
         let size = PoolSize::of(self.pool_size());
         self.open(async move {
-            let service = super::open_lock_service(locks.as_deref(), "postgres://").await?;
+            let service = super::open_lock_service(locks.as_deref().map(Into::into), "postgres://").await?;
             let fences = PostgresFences::new(connect_with(options, &size));
             Ok(Locks::new(std::sync::Arc::new(fences), service))
         })

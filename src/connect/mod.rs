@@ -110,7 +110,7 @@ pub async fn check(store: &str, locks: Option<&str>) -> Result<(), ConnectError>
         "sqlite" => drop(sqlite_file(store).ok_or(ConnectError::NoFile)?),
         other => return Err(ConnectError::StoreScheme(other.to_owned())),
     }
-    open_lock_service(locks, store).await.map(drop)
+    open_lock_service(locks.map(Into::into), store).await.map(drop)
 }
 
 /// Returns `postgres` for all URLs of Postgres, and otherwise the scheme.
@@ -169,7 +169,7 @@ pub async fn open_locks(
     locks: Option<UrlSource>,
     connections: u32,
 ) -> Result<(Locks, OpenDatabase), ConnectError> {
-    let service = open_service(locks, store.url()).await?;
+    let service = open_lock_service(locks, store.url()).await?;
     let database = OpenDatabase::open(store, connections).await?;
     Ok((Locks::new(database.fences(), service), database))
 }
@@ -204,13 +204,6 @@ pub fn sqlite_file(url: &str) -> Option<PathBuf> {
 /// Opens the lock service as [`connect`] does, without the database. Returns `None` if the database itself
 /// grants leases.
 pub async fn open_lock_service(
-    url: Option<&str>,
-    store: &str,
-) -> Result<Option<Arc<dyn LockService>>, ConnectError> {
-    open_service(url.map(Into::into), store).await
-}
-
-async fn open_service(
     source: Option<UrlSource>,
     store: &str,
 ) -> Result<Option<Arc<dyn LockService>>, ConnectError> {

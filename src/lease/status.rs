@@ -156,7 +156,8 @@ impl Locks {
     /// Finds out which of these fences still have their locks, and how many clients wait for those. Returns
     /// `false` if the lock service would need a request for each fence. If it does not respond, the fences
     /// stay unchanged.
-    pub(crate) async fn update_queue_lengths(&self, fences: &mut [Fence]) -> bool {
+    #[doc(hidden)]
+    pub async fn update_queue_lengths(&self, fences: &mut [Fence]) -> bool {
         let Some(service) = &self.service else {
             return false;
         };

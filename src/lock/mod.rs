@@ -54,7 +54,6 @@ use async_trait::async_trait;
 use uuid::Uuid;
 
 pub use admission::Attempt;
-#[doc(hidden)]
 pub use local_queue::{LocalQueues, Poll, QueuePlace};
 pub use request_timeout::RequestTimeout;
 pub use server_facts::{Facts, Server};

@@ -7,7 +7,7 @@ mod trimming;
 
 pub use self::{
     duration::parse_duration,
-    escaping::{for_terminal, quote, shell_word, to_ascii},
+    escaping::{quote, shell_word, to_ascii},
     files::{MAX_FILE_MIB, decode, read_bytes, read_file, read_limited},
     trimming::{stray_character, trim, unquote},
 };

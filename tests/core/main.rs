@@ -1,4 +1,4 @@
-//! Tests of the core: leases, the rule that only the current token writes, and records, on real servers.
+//! Tests of the core: leases, and the rule that only the current token writes, on real servers.
 //!
 //! tests/README.md lists the tests of each promise.
 
@@ -12,6 +12,5 @@ mod leases;
 mod library;
 mod recovery;
 mod rule;
-mod store;
 mod support_tests;
 mod tables;

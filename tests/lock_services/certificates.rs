@@ -5,17 +5,16 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use fencegate::internal::{
-    api::overview::check_lock_service,
-    connect::open_lock_service,
     lock::{LockRequest, LockService},
     types::token::LockOwner,
 };
+use fencegate_gateway::overview::check_lock_service;
 use testkit::{
     Etcd, LockCalls, Redis,
     certificates::{url_parameters, write_certificates},
     eventually,
     eventually::CONDITION_TIMEOUT,
-    folder,
+    folder, open_lock_service,
 };
 
 /// A client, and a lock that it holds.
@@ -24,7 +23,7 @@ struct Holder(Arc<dyn LockService>, LockRequest);
 impl Holder {
     async fn acquire(server: String, files: &Path) -> Self {
         let url = format!("{server}?{}", url_parameters(files));
-        let locks = open_lock_service(Some(&url), "sqlite:").await.unwrap().unwrap();
+        let locks = open_lock_service(&url).unwrap();
         let ttl = Duration::from_secs(60);
         let request = LockRequest::new("f".parse().unwrap(), LockOwner::from([7; 32]), ttl);
         eventually(CONDITION_TIMEOUT, async || {
@@ -91,7 +90,7 @@ async fn redis_and_its_client_check_their_certificates() {
     let (files, others) = (files.path().display(), others.path().display());
     let open = async |parameters: String| {
         let url = format!("rediss://{}?{parameters}", server.secure_endpoint());
-        open_lock_service(Some(&url), "sqlite:").await
+        open_lock_service(&url)
     };
     let identity = format!("cert={files}/client.pem&key={files}/client.key");
     for (parameters, is_accepted) in [
@@ -100,7 +99,7 @@ async fn redis_and_its_client_check_their_certificates() {
         (format!("ca={others}/ca.pem&{identity}"), false),
         (identity, false),
     ] {
-        let locks = open(parameters).await.unwrap().unwrap();
+        let locks = open(parameters).await.unwrap();
         if is_accepted {
             // On a busy machine, a handshake can take longer than the client waits.
             eventually(CONDITION_TIMEOUT, async || locks.check().await.is_ok()).await;

@@ -9,7 +9,6 @@ use fencegate::{
         WriteOptions,
     },
     internal::{
-        api::overview::{Overview, check_lock_service, describe_servers},
         fence::{
             ForceOptions, MisplacedToken, NameFilter, ProtectedTable, Verdict,
             rejections::{RejectionLog, RejectionSource, rejection_reason},
@@ -18,8 +17,9 @@ use fencegate::{
         lock::{RequestTimeout, Term},
     },
 };
-use fencegate_gateway::store::{
-    Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write,
+use fencegate_gateway::{
+    overview::{Overview, check_lock_service, describe_servers},
+    store::{Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write},
 };
 use futures::{StreamExt, TryFutureExt, TryStreamExt, future::ready};
 

@@ -1,6 +1,7 @@
 //! Output: tables for people, JSON for programs, notes on standard error.
 
 use std::{
+    borrow::Cow,
     io::{self, Write},
     time::Duration,
 };
@@ -8,8 +9,8 @@ use std::{
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::{ColumnConstraint, Table, Width};
-pub use fencegate::internal::api::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE};
-use fencegate::{client::HolderInfo, internal::text::for_terminal};
+use fencegate::client::HolderInfo;
+pub use fencegate_gateway::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE};
 use serde::Serialize;
 
 use crate::{error_output::ErrorOutput, values::format_duration};
@@ -243,4 +244,26 @@ fn format_truncated(duration: Duration, whole_seconds_from: Duration) -> String 
         truncated += Duration::from_millis(duration.subsec_millis().into());
     }
     format_duration(truncated)
+}
+
+/// Replaces control characters, which a terminal would interpret, except line feeds and tabs. A label
+/// that was set through SQL may contain any character.
+pub fn for_terminal(text: &str) -> Cow<'_, str> {
+    let is_obeyed = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    if text.contains(is_obeyed) {
+        text.replace(is_obeyed, "\u{fffd}").into()
+    } else {
+        text.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terminal_gets_no_control_characters() {
+        assert_eq!(for_terminal("a\x1b[2J\x07\nb"), "a\u{fffd}[2J\u{fffd}\nb");
+        assert_eq!(for_terminal("añ🦀"), "añ🦀");
+    }
 }

@@ -1,7 +1,10 @@
 //! What is left to do after a migration, and the removal of fencegate's schema.
 
 use anyhow::bail;
-use fencegate::internal::database::postgres::{self, PrimaryPool, begin_without_standby_check};
+use fencegate::{
+    PrimaryPool,
+    internal::database::postgres::{self, begin_without_standby_check},
+};
 use sqlx::{AssertSqlSafe, Row};
 
 use crate::protection::connection::explain;

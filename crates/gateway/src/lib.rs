@@ -11,6 +11,7 @@
 
 pub mod http;
 mod model;
+pub mod overview;
 mod records;
 mod rows;
 mod session;

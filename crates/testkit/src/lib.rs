@@ -31,7 +31,7 @@ use std::path::Path;
 pub use backend::Backend;
 pub use etcd::{Etcd, EtcdCluster};
 pub use eventually::eventually;
-pub use lock_calls::LockCalls;
+pub use lock_calls::{LockCalls, LockHandle, open_lock_service};
 pub use pgbouncer::PgBouncer;
 pub use postgres::Postgres;
 pub use process::Process;

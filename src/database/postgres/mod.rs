@@ -14,7 +14,6 @@ pub(crate) mod commit;
 mod connection_errors;
 mod connection_shortage;
 pub(crate) mod direct_session;
-mod name_patterns;
 mod pg_session;
 mod pool_connector;
 mod pool_limits;
@@ -34,7 +33,6 @@ mod timeouts;
 pub use self::{
     commit::{CommitOutcome, autocommit, commit, commit_within_deadline, send_and_clean_up},
     connection_errors::{is_from_foreign_server, is_from_read_only_server, is_usable_after},
-    name_patterns::{LOCAL_NAME_PATTERN, SQL_NAME_PATTERN},
     pg_session::PgSession,
     pool_limits::PoolLimits,
     primary_pool::{PoolSize, PrimaryPool, connect},

@@ -37,7 +37,7 @@ use redis::{ErrorKind, RedisError, RedisResult, Script, ScriptInvocation};
 use tokio::time::timeout;
 use uuid::{Uuid, fmt::Simple};
 
-pub use self::url::{RedisTarget, RedisUrl};
+pub use self::url::RedisUrl;
 use self::{
     connection::{OpenRedis, RedisConnection},
     release_subscription::ReleaseSubscription,

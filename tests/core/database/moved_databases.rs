@@ -6,7 +6,7 @@ use testkit::{
     postgres::{command, run},
 };
 
-use fencegate::internal::database::schema::migrate;
+use fencegate::migrate;
 
 /// The statement on the page, for the new server before the copy.
 fn before_copy() -> &'static str {

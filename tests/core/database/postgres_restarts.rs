@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use fencegate::{
-    FencedTransaction, Isolation, Locks, RefusalReason,
+    FencedTransaction, Isolation, Locks, PrimaryPool, RefusalReason,
     internal::{
         database::{
             QueueDeadline,
-            postgres::{PoolSize, PrimaryPool, connect},
+            postgres::{PoolSize, connect},
         },
         fence::postgres::PostgresFences,
     },

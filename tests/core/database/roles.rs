@@ -347,18 +347,13 @@ async fn schema_of_another_role_is_not_migrated() {
         .must("create role stranger; create schema fencegate authorization stranger")
         .await;
     let pool = sqlx::PgPool::connect(&server.url()).await.unwrap();
-    let error = fencegate::internal::database::schema::migrate(&pool)
-        .await
-        .unwrap_err()
-        .to_string();
+    let error = fencegate::migrate(&pool).await.unwrap_err().to_string();
     assert!(
         error.contains("belongs to the role stranger") && error.contains("migrate as stranger"),
         "{error}"
     );
     admin.must("alter schema fencegate owner to postgres").await;
-    fencegate::internal::database::schema::migrate(&pool)
-        .await
-        .unwrap();
+    fencegate::migrate(&pool).await.unwrap();
 }
 
 /// `pg_dump` without `--create` leaves out the rights in the database itself.
@@ -372,7 +367,7 @@ async fn restored_schema_is_migrated_without_the_right_to_create_schemas() {
     let pool = sqlx::PgPool::connect(&server.url().replace("postgres@", "owner@"))
         .await
         .unwrap();
-    let migrate = || fencegate::internal::database::schema::migrate(&pool);
+    let migrate = || fencegate::migrate(&pool);
     migrate().await.unwrap();
     admin.must("revoke create on database postgres from owner").await;
     migrate().await.unwrap();
@@ -389,9 +384,7 @@ pub(crate) async fn database_of_ordinary_owner(server: &Postgres) -> String {
     admin.must(&format!("alter database {name} owner to owner")).await;
     let url = database.replace("postgres@", "owner@");
     let pool = sqlx::PgPool::connect(&url).await.unwrap();
-    fencegate::internal::database::schema::migrate(&pool)
-        .await
-        .unwrap();
+    fencegate::migrate(&pool).await.unwrap();
     let grants =
         "grant usage on schema fencegate to app, other; create table t (n int); grant all on t to app";
     Session::open(&url).await.must(grants).await;

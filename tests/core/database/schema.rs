@@ -2,9 +2,12 @@
 
 use std::{path::Path, time::Duration};
 
-use fencegate::internal::database::{
-    schema::{REVISION, SCRIPT, migrate},
-    sqlite,
+use fencegate::{
+    internal::database::{
+        schema::{REVISION, SCRIPT},
+        sqlite,
+    },
+    migrate,
 };
 use sqlx::PgPool;
 use testkit::{

@@ -109,10 +109,10 @@ defects! {
         "rule::handover::fast_paths::write_of_a_record_keeps_its_token_from_being_replaced"
         fails "the write holds no lock left: Ok(1)";
     "locked records hold up the others" write_records: "for update skip locked" => "for update",
-        "store::batches::batch_skips_a_locked_record" fails "left: Err(\"55P03\")";
+        "rule::record_batches::batch_skips_a_locked_record" fails "left: Err(\"55P03\")";
     "locked record counts as absent" write_records:
         "is null and exists (" => "is null and false and exists (",
-        "store::batches::batch_skips_a_locked_record" fails "left: Ok(Some(\"condition\"))";
+        "rule::record_batches::batch_skips_a_locked_record" fails "left: Ok(Some(\"condition\"))";
     "fence is deleted under its writer" delete_idle_fences:
         "not fencegate.try_lock_token(seen.holder)" => "false",
         "leases::idle_fences::fence_stays_while_a_transaction_writes_under_its_expired_token"

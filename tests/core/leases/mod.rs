@@ -5,7 +5,6 @@ mod idle_fences;
 mod latency;
 mod lease_batches;
 mod lease_groups;
-mod local_queue;
 pub mod lock_to_token;
 mod notifications;
 mod releases;

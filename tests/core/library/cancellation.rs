@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use fencegate::internal::database::postgres::{PoolSize, PrimaryPool, begin, connect};
+use fencegate::{
+    PrimaryPool,
+    internal::database::postgres::{PoolSize, begin, connect},
+};
 use fencegate_gateway::store::{Store, postgres::PostgresStore};
 use testkit::{
     Backend, Proxy, Session, backend::put, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,

@@ -5,6 +5,7 @@ mod generated_orders;
 pub mod handover;
 mod names;
 mod random_schedules;
+mod record_batches;
 mod registered_sessions;
 mod tokens;
 mod transactions;

@@ -1,6 +1,6 @@
 //! Protections that schema changes have renamed or removed, and what `migrate` says about them.
 
-use fencegate::internal::database::schema::migrate;
+use fencegate::migrate;
 use sqlx::PgPool;
 use testkit::Backend;
 use tracing::instrument::WithSubscriber;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::internal::lock::{LockRequest, etcd::EtcdLocks};
+use fencegate::internal::lock::LockRequest;
 use testkit::LockCalls;
 
 use crate::in_process_gateway::GatewayBackend;
@@ -13,7 +13,7 @@ async fn request_with_the_same_label_is_told_what_was_seen() {
     let client = backend.client().await;
     let mut lock = LockRequest::new("f".parse().unwrap(), [7; 32].into(), Duration::from_secs(3600));
     lock.label = "worker".into();
-    let etcd = EtcdLocks::connect(backend.locks.as_ref().unwrap()).await.unwrap();
+    let etcd = testkit::open_lock_service(backend.locks.as_ref().unwrap()).unwrap();
     etcd.acquire_lock(&lock).await.unwrap();
     let requests = r#"
         POST f/lease | {"label": "worker", "nonce": "$nonce"}

@@ -1,7 +1,7 @@
 //! The query that describes a served table runs after each change of the table. Its work must not grow faster than the
 //! database.
 
-use fencegate::internal::database::postgres::LOCAL_NAME_PATTERN;
+use fencegate_gateway::store::LOCAL_NAME_PATTERN;
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgPool};
 use testkit::{Backend, Session};

@@ -1,6 +1,6 @@
 //! The gRPC calls that renewals cost etcd.
 
-use fencegate::{Error, internal::lock::LockService};
+use fencegate::Error;
 use futures::future::join_all;
 use testkit::LockCalls;
 
@@ -14,7 +14,7 @@ async fn calls(server: &Etcd, method: &str) -> u64 {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-async fn acquire_many(locks: &EtcdLocks, count: usize) -> Vec<LockRequest> {
+async fn acquire_many(locks: &LockHandle, count: usize) -> Vec<LockRequest> {
     let mut requests = Vec::new();
     for number in 0..count {
         let mut request = once();

@@ -23,7 +23,7 @@ fn of(fence: String) -> LockRequest {
 }
 
 /// Renews a lock until the end, and repeats failed renewals.
-async fn renew(locks: EtcdLocks, request: LockRequest, end: Instant) {
+async fn renew(locks: LockHandle, request: LockRequest, end: Instant) {
     while Instant::now() < end {
         match locks.renew_lock(&request.fence, &request.owner).await {
             Ok(term) => tokio::time::sleep(term.ttl / 4).await,
@@ -35,7 +35,7 @@ async fn renew(locks: EtcdLocks, request: LockRequest, end: Instant) {
 }
 
 /// Acquires and releases until the end. Returns the number of attempts, and of those that succeeded.
-async fn work(locks: EtcdLocks, fence: String, end: Instant) -> (u32, u32) {
+async fn work(locks: LockHandle, fence: String, end: Instant) -> (u32, u32) {
     let (mut attempts, mut successes) = (0, 0);
     while Instant::now() < end {
         attempts += 1;

@@ -15,7 +15,7 @@ fn request_for(fence: String) -> LockRequest {
 struct Holder {
     /// Its member and its URL, for the message of a failure.
     case: String,
-    locks: EtcdLocks,
+    locks: LockHandle,
     held: LockRequest,
     _proxy: Proxy,
 }

@@ -1,6 +1,5 @@
 //! A learner, as each new member is at first, hinders no client. Its refusal has another code since etcd 3.5.
 
-use fencegate::internal::lock::LockServiceAdmin;
 use testkit::LockCalls;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! etcd leases: each serves one lock after the other, unless a key may still be put under it.
 
-use fencegate::{Error, internal::lock::LockServiceAdmin};
+use fencegate::Error;
 use testkit::{LockCalls, Proxy};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Waiters that leave the queue: their caller has gone, their wait is over, or another process removes them.
 
-use fencegate::{Error, internal::lock::LockServiceAdmin};
+use fencegate::Error;
 use futures::future::join_all;
 use testkit::{LockCalls, Proxy};
 

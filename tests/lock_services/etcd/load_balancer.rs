@@ -1,6 +1,5 @@
 //! Several members behind one address.
 
-use fencegate::internal::lock::LockService;
 use testkit::{EtcdCluster, Proxy};
 
 use super::*;

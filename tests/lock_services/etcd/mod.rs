@@ -20,18 +20,15 @@ use std::time::Duration;
 use etcd_client::{Client, GetOptions, KeyValue};
 use fencegate::{
     FenceName,
-    internal::{
-        lock::{LockRequest, etcd::EtcdLocks},
-        types::token::LockOwner,
-    },
+    internal::{lock::LockRequest, types::token::LockOwner},
 };
-use testkit::{Etcd, eventually, eventually::CONDITION_TIMEOUT};
+use testkit::{Etcd, LockHandle, eventually, eventually::CONDITION_TIMEOUT};
 
 const FENCE_NAME: &str = "f";
 
 /// A new client, as another process would have.
-async fn connect(endpoint: impl std::fmt::Display) -> EtcdLocks {
-    EtcdLocks::connect(&format!("etcd://{endpoint}")).await.unwrap()
+async fn connect(endpoint: impl std::fmt::Display) -> LockHandle {
+    testkit::open_lock_service(&format!("etcd://{endpoint}")).unwrap()
 }
 
 /// A client without fencegate.

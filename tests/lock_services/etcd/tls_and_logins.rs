@@ -5,10 +5,7 @@ use std::process::Command;
 use etcd_client::{
     Certificate, ConnectOptions, Identity, Permission, RoleRevokePermissionOptions, TlsOptions,
 };
-use fencegate::{
-    Error,
-    internal::lock::{LockService, LockServiceAdmin},
-};
+use fencegate::Error;
 use futures::future::join_all;
 use rcgen::KeyPair;
 use testkit::{
@@ -25,7 +22,7 @@ async fn client_and_server_check_their_certificates() {
     let server = Etcd::builder().tls(folder.path()).start().await;
     let (endpoint, files) = (server.endpoint(), folder.path().display());
     let url = format!("etcds://{endpoint}?ca={files}/ca.pem&cert={files}/client.pem&key={files}/client.key");
-    let (locks, request) = (EtcdLocks::connect(&url).await.unwrap(), once());
+    let (locks, request) = (testkit::open_lock_service(&url).unwrap(), once());
     locks.acquire_lock(&request).await.unwrap();
     locks.renew_lock(&request.fence, &request.owner).await.unwrap();
     let servers = locks.servers().await;
@@ -38,7 +35,7 @@ async fn client_and_server_check_their_certificates() {
         format!("etcd://{endpoint}"),
     ];
     join_all(refused.map(async |url| {
-        let locks = EtcdLocks::connect(&url).await.unwrap();
+        let locks = testkit::open_lock_service(&url).unwrap();
         let error = locks.acquire_lock(&once()).await.unwrap_err();
         assert!(
             matches!(error, Error::LockServiceUnavailable { .. }),
@@ -46,9 +43,7 @@ async fn client_and_server_check_their_certificates() {
         );
     }))
     .await;
-    let error = EtcdLocks::connect(&format!("etcds://{endpoint}?ca={files}/other.pem"))
-        .await
-        .unwrap_err();
+    let error = testkit::open_lock_service(&format!("etcds://{endpoint}?ca={files}/other.pem")).unwrap_err();
     assert!(error.to_string().contains("other.pem"), "{error}");
 
     // The login counts, and not the name in the certificate.
@@ -60,8 +55,7 @@ async fn client_and_server_check_their_certificates() {
     let client = Client::connect([format!("https://{endpoint}")], Some(options)).await;
     enable_authentication(&mut client.unwrap()).await;
     let url = url.replace("etcds://", "etcds://app:pass%3Aword@");
-    EtcdLocks::connect(&url)
-        .await
+    testkit::open_lock_service(&url)
         .unwrap()
         .renew_lock(&request.fence, &request.owner)
         .await

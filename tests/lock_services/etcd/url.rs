@@ -1,6 +1,6 @@
 //! URLs of etcd clusters.
 
-use fencegate::internal::lock::{DEFAULT_PREFIX, etcd::EtcdUrl};
+use fencegate::internal::lock::etcd::EtcdUrl;
 
 fn parse(url: &str) -> EtcdUrl {
     EtcdUrl::parse(url).unwrap()
@@ -9,7 +9,7 @@ fn parse(url: &str) -> EtcdUrl {
 #[test]
 fn members_and_prefix_are_parsed() {
     for (url, members, prefix) in [
-        ("etcd://a", vec!["a:2379"], DEFAULT_PREFIX),
+        ("etcd://a", vec!["a:2379"], "fencegate/locks"),
         ("etcd://a:1,b:2/team/locks/", vec!["a:1", "b:2"], "team/locks"),
         ("etcd://[::1],[::1]:1//x", vec!["[::1]:2379", "[::1]:1"], "/x"),
     ] {

@@ -1,8 +1,5 @@
 //! The locks of Go's `concurrency.Mutex` and ours exclude each other.
 
-use std::sync::Arc;
-
-use fencegate::internal::lock::etcd::EtcdLocks;
 use testkit::{Etcd, backend::etcd_url, folder, installed_programs};
 use tokio::process::Command;
 
@@ -21,7 +18,7 @@ async fn go() -> SharedLock {
     let mut command = Command::new(program);
     command.arg(server.endpoint());
     SharedLock {
-        ours: Arc::new(EtcdLocks::connect(&etcd_url(&server)).await.unwrap()),
+        ours: testkit::open_lock_service(&etcd_url(&server)).unwrap(),
         theirs: ExternalClient::start(command),
         lock: "fencegate/locks/a".into(),
         url: etcd_url(&server),

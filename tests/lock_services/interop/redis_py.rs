@@ -4,10 +4,7 @@ use std::{path::Path, time::Duration};
 
 use fencegate::{
     Error,
-    internal::{
-        lock::{LockRequest, redis::RedisLocks},
-        types::token::LockOwner,
-    },
+    internal::{lock::LockRequest, types::token::LockOwner},
 };
 use testkit::{LockCalls, Redis, eventually::in_time, installed_programs};
 use tokio::process::Command;
@@ -45,7 +42,10 @@ fn request(wait: Duration) -> LockRequest {
 #[tokio::test]
 async fn external_lock_excludes_leases() {
     let server = Redis::start().await;
-    let (locks, mut python) = (RedisLocks::connect(&server.url()).unwrap(), redis_py(&server));
+    let (locks, mut python) = (
+        testkit::open_lock_service(&server.url()).unwrap(),
+        redis_py(&server),
+    );
     assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 60 0")).await, "acquired");
     let error = locks.acquire_lock(&request(Duration::ZERO)).await.unwrap_err();
     assert!(matches!(error, Error::Held { .. }), "{error}");
@@ -62,7 +62,10 @@ async fn external_lock_excludes_leases() {
 #[tokio::test]
 async fn lease_excludes_external_locks() {
     let server = Redis::start().await;
-    let (locks, mut python) = (RedisLocks::connect(&server.url()).unwrap(), redis_py(&server));
+    let (locks, mut python) = (
+        testkit::open_lock_service(&server.url()).unwrap(),
+        redis_py(&server),
+    );
     let ours = request(Duration::ZERO);
     locks.acquire_lock(&ours).await.unwrap();
     assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 60 0")).await, "busy");
@@ -85,7 +88,10 @@ async fn lease_excludes_external_locks() {
 #[tokio::test]
 async fn their_late_release_spares_our_lock() {
     let server = Redis::start().await;
-    let (locks, mut python) = (RedisLocks::connect(&server.url()).unwrap(), redis_py(&server));
+    let (locks, mut python) = (
+        testkit::open_lock_service(&server.url()).unwrap(),
+        redis_py(&server),
+    );
     assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 0.3 0")).await, "acquired");
     let ours = request(LONG_TTL);
     locks.acquire_lock(&ours).await.unwrap();
@@ -96,7 +102,10 @@ async fn their_late_release_spares_our_lock() {
 #[tokio::test]
 async fn both_take_turns_under_contention() {
     let server = Redis::start().await;
-    let (locks, mut python) = (RedisLocks::connect(&server.url()).unwrap(), redis_py(&server));
+    let (locks, mut python) = (
+        testkit::open_lock_service(&server.url()).unwrap(),
+        redis_py(&server),
+    );
     for _ in 0..20 {
         assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 60 30")).await, "acquired");
         let ours = request(LONG_TTL);

@@ -1,8 +1,7 @@
 //! The locks of Curator's `InterProcessMutex`, of kazoo's `Lock`, and ours exclude each other.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, time::Duration};
 
-use fencegate::internal::lock::zookeeper::ZookeeperLocks;
 use testkit::{LockCalls, Proxy, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT, installed_programs};
 use tokio::process::Command;
 
@@ -25,7 +24,7 @@ async fn curator_acquires_although_the_empty_queue_is_deleted_meanwhile() {
 
 async fn acquires_although_the_empty_queue_is_deleted_meanwhile(command: fn(&str) -> Command) {
     let server = ZooKeeper::start().await;
-    let locks = ZookeeperLocks::new(&format!("zookeeper://{}", server.endpoint())).unwrap();
+    let locks = testkit::open_lock_service(&format!("zookeeper://{}", server.endpoint())).unwrap();
     let proxy = Proxy::start(server.endpoint()).await;
     let mut theirs = ExternalClient::start(command(&proxy.addr().to_string()));
     // Their program may take a while to start. This lock also keeps the znodes above the queue from being
@@ -72,7 +71,7 @@ async fn start(command: fn(&str) -> Command) -> SharedLock {
     let server = ZooKeeper::start().await;
     let url = format!("zookeeper://{}", server.endpoint());
     SharedLock {
-        ours: Arc::new(ZookeeperLocks::new(&url).unwrap()),
+        ours: testkit::open_lock_service(&url).unwrap(),
         url,
         theirs: ExternalClient::start(command(&server.endpoint())),
         lock: QUEUE_PATH.into(),

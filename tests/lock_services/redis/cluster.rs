@@ -1,9 +1,6 @@
 //! A Redis Cluster: each server has the locks of some fences.
 
-use fencegate::{
-    Error,
-    internal::lock::{LockService, LockServiceAdmin},
-};
+use fencegate::Error;
 use futures::future::join_all;
 use redis::{FromRedisValue, cmd};
 use testkit::{

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fencegate::{Error, internal::lock::LockServiceAdmin};
+use fencegate::Error;
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 use testkit::{LockCalls, Redis};
 

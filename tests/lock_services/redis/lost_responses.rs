@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use fencegate::{Error, internal::lock::redis::RedisLocks};
+use fencegate::Error;
 use redis::AsyncCommands;
-use testkit::{LockCalls, Proxy, Redis, eventually};
+use testkit::{LockCalls, LockHandle, Proxy, Redis, eventually};
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, is_free, locks, request, script_calls};
 
 /// A server, with one service behind a proxy and one that reaches it directly.
-async fn start() -> (Redis, Proxy, RedisLocks, RedisLocks) {
+async fn start() -> (Redis, Proxy, LockHandle, LockHandle) {
     let server = Redis::start().await;
     let proxy = Proxy::start(server.endpoint()).await;
     let through = locks(&format!("redis://{}", proxy.addr()));

@@ -6,20 +6,16 @@ mod expiry;
 mod external_locks;
 mod lost_responses;
 mod sentinel;
-mod url;
 mod waiting;
 
 use std::time::Duration;
 
 use fencegate::{
     FenceName,
-    internal::{
-        lock::{LockRequest, redis::RedisLocks},
-        types::token::LockOwner,
-    },
+    internal::{lock::LockRequest, types::token::LockOwner},
 };
 use redis::aio::MultiplexedConnection;
-use testkit::{LockCalls, eventually::CONDITION_TIMEOUT};
+use testkit::{LockCalls, LockHandle, eventually::CONDITION_TIMEOUT};
 
 /// A TTL that outlasts every test: a lock that is left behind stays.
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -45,11 +41,11 @@ fn name(fence: &str) -> FenceName {
     fence.parse().unwrap()
 }
 
-fn locks(url: &str) -> RedisLocks {
-    RedisLocks::connect(url).unwrap()
+fn locks(url: &str) -> LockHandle {
+    testkit::open_lock_service(url).unwrap()
 }
 
-async fn is_free(locks: &RedisLocks, fence: &str) -> bool {
+async fn is_free(locks: &LockHandle, fence: &str) -> bool {
     locks
         .lock_status(&name(fence))
         .await

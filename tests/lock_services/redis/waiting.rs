@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fencegate::internal::lock::{LockServiceAdmin, redis::RedisLocks};
-use testkit::{LockCalls, Proxy, Redis, eventually};
+use testkit::{LockCalls, LockHandle, Proxy, Redis, eventually};
 
 use super::{CONDITION_TIMEOUT, locks, request, waiting};
 
@@ -97,7 +96,7 @@ async fn acquisition_waits_while_the_server_pauses_writes() {
 }
 
 /// Waits for `a` in a runtime that ends when `event` has happened.
-fn wait_in_own_runtime(locks: &RedisLocks, event: impl AsyncFnOnce()) {
+fn wait_in_own_runtime(locks: &LockHandle, event: impl AsyncFnOnce()) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -7,14 +7,11 @@ use std::time::Duration;
 
 use fencegate::{
     Error,
-    internal::{
-        lock::{LockRequest, redlock::Redlock},
-        types::token::LockOwner,
-    },
+    internal::{lock::LockRequest, types::token::LockOwner},
 };
 use futures::future::join_all;
 use redis::AsyncCommands;
-use testkit::{LockCalls, Proxy, Redis, eventually::CONDITION_TIMEOUT};
+use testkit::{LockCalls, LockHandle, Proxy, Redis, eventually::CONDITION_TIMEOUT};
 
 /// A TTL that outlasts every test: a lock that is left behind stays.
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -24,18 +21,18 @@ async fn durable(count: usize) -> Vec<Redis> {
     join_all((0..count).map(|_| Redis::builder().durable().start())).await
 }
 
-fn locks(servers: &[Redis]) -> Redlock {
+fn locks(servers: &[Redis]) -> LockHandle {
     connect(servers.iter().map(Redis::endpoint))
 }
 
 /// Reaches each server through a proxy.
-fn proxied(proxies: &[Proxy]) -> Redlock {
+fn proxied(proxies: &[Proxy]) -> LockHandle {
     connect(proxies.iter().map(|proxy| proxy.addr().to_string()))
 }
 
-fn connect(addresses: impl Iterator<Item = String>) -> Redlock {
+fn connect(addresses: impl Iterator<Item = String>) -> LockHandle {
     let addresses: Vec<_> = addresses.collect();
-    Redlock::connect(&format!("redlock://{}", addresses.join(","))).unwrap()
+    testkit::open_lock_service(&format!("redlock://{}", addresses.join(","))).unwrap()
 }
 
 async fn proxies(servers: &[Redis]) -> Vec<Proxy> {
@@ -56,7 +53,7 @@ fn waiting(fence: &str) -> LockRequest {
     request
 }
 
-async fn acquire_and_release(locks: &Redlock) {
+async fn acquire_and_release(locks: &LockHandle) {
     let request = waiting("a");
     locks.acquire_lock(&request).await.unwrap();
     locks.release_lock(&request.fence, &request.owner).await.unwrap();

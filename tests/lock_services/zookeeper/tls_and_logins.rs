@@ -1,9 +1,6 @@
 //! TLS with client certificates, and logins that change.
 
-use fencegate::internal::{
-    lock::{LockRequest, zookeeper::ZookeeperLocks},
-    types::token::LockOwner,
-};
+use fencegate::internal::{lock::LockRequest, types::token::LockOwner};
 use testkit::{LockCalls, folder};
 
 use super::*;
@@ -15,7 +12,7 @@ fn request() -> LockRequest {
 #[cfg(feature = "zookeeper-tls")]
 #[tokio::test]
 async fn client_and_server_check_their_certificates() {
-    use fencegate::{Error, internal::lock::LockServiceAdmin};
+    use fencegate::Error;
 
     use testkit::certificates::write_certificates;
 
@@ -25,7 +22,7 @@ async fn client_and_server_check_their_certificates() {
     let (endpoint, files) = (server.secure_endpoint(), folder.path().display());
     let url =
         format!("zookeepers://{endpoint}?ca={files}/ca.pem&cert={files}/client.pem&key={files}/client.key");
-    let locks = ZookeeperLocks::new(&url).unwrap();
+    let locks = testkit::open_lock_service(&url).unwrap();
     let request = request();
     // A status request opens no session. It loads the JVM's TLS code, whose time would add to the pause below.
     eventually(
@@ -57,7 +54,7 @@ async fn client_and_server_check_their_certificates() {
         ),
         format!("zookeeper://{endpoint}"),
     ] {
-        let locks = ZookeeperLocks::new(&refused).unwrap();
+        let locks = testkit::open_lock_service(&refused).unwrap();
         let error = locks.acquire_lock(&request).await.unwrap_err();
         assert!(
             matches!(error, Error::LockServiceUnavailable { .. }),
@@ -72,7 +69,7 @@ async fn client_and_server_check_their_certificates() {
         );
     }
     for (refused, expected) in [("", "?ca=FILE"), ("?ca=/nowhere.pem", "/nowhere.pem")] {
-        let error = ZookeeperLocks::new(&format!("zookeepers://{endpoint}{refused}")).unwrap_err();
+        let error = testkit::open_lock_service(&format!("zookeepers://{endpoint}{refused}")).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
 }
@@ -100,7 +97,8 @@ async fn new_password_in_the_file_is_used_and_held_locks_go_on() {
         create(b"app:second", "/new").await,
     );
     write_url("first");
-    let locks = ZookeeperLocks::new(fencegate::internal::connect::UrlSource::read(&file).unwrap()).unwrap();
+    let locks =
+        testkit::open_lock_service(fencegate::internal::connect::UrlSource::read(&file).unwrap()).unwrap();
     let held = request_for("held", LONG_TTL);
     locks.acquire_lock(&held).await.unwrap();
 
@@ -128,7 +126,7 @@ async fn server_that_requires_sasl_is_named_as_the_cause() {
         .start()
         .await;
     for login in ["", "app:hunter2@"] {
-        let locks = ZookeeperLocks::new(&format!("zookeeper://{login}{}", server.endpoint())).unwrap();
+        let locks = testkit::open_lock_service(&format!("zookeeper://{login}{}", server.endpoint())).unwrap();
         let error = locks.acquire_lock(&request()).await.unwrap_err().to_string();
         assert!(
             error.contains("such as SASL") && !error.contains("hunter2"),

@@ -7,14 +7,17 @@ use clap::Args;
 use fencegate::{
     FenceName,
     client::{HistoryEntry, ScheduledTimeInfo},
-    internal::{lease::MAX_SLOTS, text::for_terminal},
+    internal::lease::MAX_SLOTS,
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{
     args::BackendArgs,
     backend::Backend,
-    output::{OutputArgs, format_span, format_time, note, print_line, table_without_empty, write_stdout},
+    output::{
+        OutputArgs, for_terminal, format_span, format_time, note, print_line, table_without_empty,
+        write_stdout,
+    },
     values,
 };
 

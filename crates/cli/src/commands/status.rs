@@ -7,11 +7,11 @@ use fencegate::{
     FenceName,
     client::{ClientError, FenceInfo, ServerHealth},
     internal::{
-        api::overview::{JobInfo, Overview, TableRefusalInfo},
         connect::UrlSource,
         fence::{LostProtection, ProtectedTable},
     },
 };
+use fencegate_gateway::overview::{JobInfo, Overview, TableRefusalInfo};
 use serde_json::json;
 use time::OffsetDateTime;
 

@@ -1,6 +1,6 @@
 //! Checks of Citus. fencegate's tables stay on the coordinator, and the application's may be distributed.
 
-use fencegate::internal::database::postgres::{PrimaryPool, begin_without_standby_check};
+use fencegate::{PrimaryPool, internal::database::postgres::begin_without_standby_check};
 use fencegate_gateway::store::postgres::citus::WORKERS_LACK_FUNCTIONS;
 
 use super::report::{

@@ -87,7 +87,10 @@ async fn check_protections(report: &mut Report, client: &Client, health: &Gatewa
         None => "this client has no rights".to_owned(),
         Some(database) if database.name != "postgres" || database.problem.is_some() => return,
         // No fence has a slash in its name, so the other lists are empty.
-        Some(_) => match client.overview("/", 1).await {
+        Some(_) => match client
+            .overview::<fencegate_gateway::overview::Overview>("/", 1)
+            .await
+        {
             Ok(overview) => {
                 for lost in overview.lost_protections {
                     let protect = lost_protections::protect_statement(&lost.remedy);

@@ -1,9 +1,8 @@
 //! Checks of whether a migration can succeed.
 
-use fencegate::internal::database::{
-    SqlState,
-    postgres::{PrimaryPool, begin_without_standby_check},
-    schema::source_file,
+use fencegate::{
+    PrimaryPool,
+    internal::database::{SqlState, postgres::begin_without_standby_check},
 };
 
 use super::{
@@ -11,6 +10,7 @@ use super::{
         Report,
         Severity::{Down, Note, Warning},
     },
+    schema_functions::source_file,
     serve_settings::NO_START,
 };
 use crate::args::ServeArgs;

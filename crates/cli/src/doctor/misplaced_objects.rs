@@ -1,6 +1,6 @@
 //! Checks for the user's own objects in the schema `fencegate`, where a role of that name creates them.
 
-use fencegate::internal::database::postgres::{PrimaryPool, begin_without_standby_check};
+use fencegate::{PrimaryPool, internal::database::postgres::begin_without_standby_check};
 
 use super::report::{
     Report,

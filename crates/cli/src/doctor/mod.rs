@@ -16,6 +16,7 @@ mod postgres;
 mod publications;
 mod report;
 mod roles;
+mod schema_functions;
 mod serve_settings;
 mod served_tables;
 mod server_version;
@@ -54,7 +55,7 @@ pub async fn examine(serve: &mut ServeArgs, client: Option<Client>) -> anyhow::R
 async fn check_servers(report: &mut Report, serve: &ServeArgs) -> anyhow::Result<()> {
     let (store, locks) = serve.servers.urls()?;
     let has_store = accept_url(report, "database", &store, connect::check(&store, None).await)?.is_some();
-    let service = match connect::open_lock_service(locks.as_deref(), &store).await {
+    let service = match connect::open_lock_service(locks.as_deref().map(Into::into), &store).await {
         // It may well be the database whose URL is not known here.
         Err(ConnectError::OtherDatabase) if !has_store => None,
         opened => accept_url(

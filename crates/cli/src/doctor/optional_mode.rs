@@ -1,8 +1,8 @@
 //! What can leave an unchanged job unfenced: an unprotected table, and a token that does not arrive.
 
-use fencegate::internal::{
-    database::postgres::{PrimaryPool, begin_without_standby_check},
-    text::shell_word,
+use fencegate::{
+    PrimaryPool,
+    internal::{database::postgres::begin_without_standby_check, text::shell_word},
 };
 
 use super::report::{

@@ -1,6 +1,6 @@
 //! Fences and prefixes that look like patterns. They are notes, because jobs may use exactly such a name.
 
-use fencegate::internal::database::postgres::{PrimaryPool, begin_without_standby_check};
+use fencegate::{PrimaryPool, internal::database::postgres::begin_without_standby_check};
 
 use super::report::{Report, Severity::Note};
 

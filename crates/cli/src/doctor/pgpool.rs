@@ -3,7 +3,7 @@
 //! `load_balance_mode` is on by default. `failover_on_backend_shutdown` is off by default in version 4.6.1,
 //! but on in 4.3.5, whose sample file says otherwise.
 
-use fencegate::internal::database::postgres::{PrimaryPool, acquire};
+use fencegate::{PrimaryPool, internal::database::postgres::acquire};
 use sqlx::{AssertSqlSafe, Row};
 
 use super::report::{Report, Severity::Unsafe};

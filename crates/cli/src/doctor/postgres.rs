@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use fencegate::{
-    DatabaseError,
+    DatabaseError, PrimaryPool,
     internal::database::{
         SqlState,
-        postgres::{PoolSize, PrimaryPool, begin_without_standby_check, connect},
-        schema::{check_migrated, replaced_functions},
+        postgres::{PoolSize, begin_without_standby_check, connect},
+        schema::check_migrated,
     },
 };
 use sqlx::{
@@ -21,7 +21,9 @@ use super::{
         Report,
         Severity::{Down, Note, Unsafe, Warning},
     },
-    roles, served_tables,
+    roles,
+    schema_functions::replaced_functions,
+    served_tables,
     server_version::{KnownBug, check_version},
     unreadable_files,
 };

@@ -1,6 +1,6 @@
 //! Checks for publications `for all tables`, because they include fencegate's tables.
 
-use fencegate::internal::database::postgres::{PrimaryPool, begin_without_standby_check};
+use fencegate::{PrimaryPool, internal::database::postgres::begin_without_standby_check};
 
 use super::report::{
     Report,

@@ -1,16 +1,13 @@
 //! Checks of what this role, and the owner of the schema, may do in Postgres.
 
-use fencegate::{
-    DatabaseError,
-    internal::database::{
-        postgres::{PrimaryPool, begin_without_standby_check},
-        schema::revoked_functions,
-    },
-};
+use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres::begin_without_standby_check};
 
-use super::report::{
-    Report,
-    Severity::{Down, Note, Unsafe, Warning},
+use super::{
+    report::{
+        Report,
+        Severity::{Down, Note, Unsafe, Warning},
+    },
+    schema_functions::revoked_functions,
 };
 
 /// Functions for operators. Every migration revokes them from `public`.

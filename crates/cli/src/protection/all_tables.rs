@@ -5,7 +5,7 @@
 //! Each table gets a transaction of its own. To lock all tables in one would deadlock with the application.
 
 use anyhow::{Context, bail};
-use fencegate::internal::database::postgres::{self, PrimaryPool};
+use fencegate::{PrimaryPool, internal::database::postgres};
 use serde::Serialize;
 use sqlx::{PgConnection, Row, postgres::PgRow, postgres::types::Oid};
 

@@ -2,12 +2,9 @@
 
 use anyhow::bail;
 use fencegate::{
-    DatabaseError,
+    DatabaseError, PrimaryPool,
     internal::{
-        database::{
-            SqlState,
-            postgres::{self, PrimaryPool},
-        },
+        database::{SqlState, postgres},
         lease::OuterLeases,
     },
 };

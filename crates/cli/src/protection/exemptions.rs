@@ -1,7 +1,7 @@
 //! Tables that `protect --all-tables` and `run` leave unprotected on purpose. They are stored by name, so a
 //! table need not exist yet.
 
-use fencegate::internal::database::postgres::SQL_NAME_PATTERN;
+use fencegate_gateway::store::SQL_NAME_PATTERN;
 use sqlx::{FromRow, PgConnection, postgres::types::Oid};
 
 use super::connection::explain;

@@ -9,11 +9,8 @@ pub mod tables;
 use std::time::Duration;
 
 use fencegate::{
-    DatabaseError,
-    internal::{
-        database::postgres::{self, PrimaryPool},
-        lease::OuterLeases,
-    },
+    DatabaseError, PrimaryPool,
+    internal::{database::postgres, lease::OuterLeases},
 };
 use sqlx::{Postgres, Transaction, postgres::types::Oid};
 

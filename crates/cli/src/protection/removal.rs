@@ -2,9 +2,9 @@
 //! `sql/protections/drop_trigger_batch.sql` decides that.
 
 use anyhow::anyhow;
-use fencegate::internal::database::{
-    SqlState,
-    postgres::{self, PrimaryPool},
+use fencegate::{
+    PrimaryPool,
+    internal::database::{SqlState, postgres},
 };
 use sqlx::{PgConnection, Postgres, Transaction, postgres::types::Oid};
 

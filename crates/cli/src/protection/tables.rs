@@ -1,10 +1,8 @@
 //! Finds a table by the name that the user has typed, and protects it.
 
 use anyhow::bail;
-use fencegate::internal::{
-    database::postgres::{self, SQL_NAME_PATTERN},
-    text::shell_word,
-};
+use fencegate::internal::{database::postgres, text::shell_word};
+use fencegate_gateway::store::SQL_NAME_PATTERN;
 use sqlx::{FromRow, PgConnection, Postgres, Transaction, postgres::types::Oid};
 
 use super::connection::explain;

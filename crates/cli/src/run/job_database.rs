@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use fencegate::{
-    DatabaseError, FenceName, Token,
+    DatabaseError, FenceName, PrimaryPool, Token,
     internal::{
-        database::postgres::{self, PoolSize, PrimaryPool},
+        database::postgres::{self, PoolSize},
         lease::OuterLeases,
         net::url_scheme,
     },

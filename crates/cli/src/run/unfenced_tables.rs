@@ -8,12 +8,9 @@ use std::{
 };
 
 use fencegate::{
-    DatabaseError, FenceName,
+    DatabaseError, FenceName, PrimaryPool,
     internal::{
-        database::{
-            SqlState,
-            postgres::{self, PrimaryPool},
-        },
+        database::{SqlState, postgres},
         lease::OuterLeases,
         text::shell_word,
     },

@@ -4,10 +4,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::middleware::from_fn_with_state;
 use axum_server::{Handle, Server, tls_rustls::RustlsAcceptor};
-use fencegate::{
-    Locks,
-    internal::runtime::{background_release, clock::Moment},
-};
+use fencegate::{Locks, internal::runtime::clock::Moment};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -111,7 +108,7 @@ pub async fn serve(
     let finish = async {
         gateway.tasks.wait().await;
         gateway.telemetry.rejections.flush().await;
-        background_release::wait_for_releases().await;
+        fencegate::wait_for_releases().await;
     };
     if tokio::time::timeout(deadline.remaining(), finish).await.is_err() {
         tracing::warn!(

@@ -1,6 +1,6 @@
 //! The error of a request to the store.
 
-use fencegate::{DatabaseError, Error, FenceName, Refusal, internal::api::store_types::Version};
+use fencegate::{DatabaseError, Error, FenceName, Refusal, client::Version};
 
 use super::{MergeError, RowError};
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use fencegate::DatabaseError;
-use fencegate::internal::api::store_types::{Condition, Version};
+use fencegate::client::{Condition, Version};
 use sha2::{Digest, Sha256};
 
 use super::{

@@ -8,6 +8,7 @@ mod finding;
 mod function;
 mod idempotency_key;
 mod merge_patch;
+mod name_patterns;
 mod operation;
 mod query;
 mod result_memory;
@@ -17,9 +18,9 @@ mod table;
 mod transaction;
 mod write;
 
-pub use fencegate::internal::api::{
-    store_types::{Condition, Record, RowKey, Value, Version, WrittenRows},
-    violation::Violation,
+pub use fencegate::{
+    client::{Condition, Record, RowKey, Value, Version, WrittenRows},
+    internal::api::violation::Violation,
 };
 
 pub use self::{
@@ -31,6 +32,7 @@ pub use self::{
     function::{Function, FunctionCall, FunctionFence},
     idempotency_key::{IdempotencyKey, TransactionOutcome},
     merge_patch::{MergeError, MergePatch},
+    name_patterns::{LOCAL_NAME_PATTERN, SQL_NAME_PATTERN},
     operation::{
         BulkOperation, JsonRow, Limits, Reader, Resolution, RowChange, RowOperation, Served, ServedOutline,
         SessionSettings,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fencegate::internal::api::store_types::{Condition, RowKey, Version};
+use fencegate::client::{Condition, RowKey, Version};
 use fencegate::{FenceName, internal::types::token::TokenDigest};
 use serde_json::value::RawValue;
 

@@ -1,5 +1,5 @@
 //! Lists of rows: filters, columns and pages.
-use fencegate::internal::api::store_types::RowKey;
+use fencegate::client::RowKey;
 
 /// A request for one page of a fence's rows.
 #[derive(Debug, Clone)]

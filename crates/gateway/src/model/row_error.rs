@@ -1,5 +1,5 @@
 //! Errors of rows and functions.
-use fencegate::internal::api::{store_types::Version, violation::Violation};
+use fencegate::{client::Version, internal::api::violation::Violation};
 
 /// Why rows could not be written or read, or a function not called. Nothing was changed.
 ///

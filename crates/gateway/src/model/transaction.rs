@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use fencegate::internal::api::store_types::{Condition, Value, Version};
+use fencegate::client::{Condition, Value, Version};
 use fencegate::{FenceName, RecordKey, Token, internal::types::token::TokenDigest};
 
 use super::{

@@ -2,13 +2,8 @@
 
 use fencegate::{
     FenceName, RecordKey,
-    internal::{
-        api::{
-            bodies::{RecordEntry, rfc3339},
-            store_types::{Condition, RowKey, Value, Version},
-        },
-        types::token::TokenDigest,
-    },
+    client::{Condition, RecordEntry, RowKey, Value, Version},
+    internal::{api::bodies::rfc3339, types::token::TokenDigest},
 };
 use time::OffsetDateTime;
 

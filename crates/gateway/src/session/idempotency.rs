@@ -8,7 +8,7 @@
 
 use std::borrow::Cow;
 
-use fencegate::{DatabaseError, internal::database::postgres as database};
+use fencegate::{DatabaseError, PrimaryPool, internal::database::postgres as database};
 use sqlx::FromRow;
 
 use super::{
@@ -134,7 +134,7 @@ impl<'a> RequestKey<'a> {
     }
 
     /// Returns whether it is certain that no request with the key has committed or is running.
-    pub(crate) async fn is_unused(&self, pool: &database::PrimaryPool) -> bool {
+    pub(crate) async fn is_unused(&self, pool: &PrimaryPool) -> bool {
         let Ok(mut transaction) = database::begin(pool).await else {
             return false;
         };
@@ -169,7 +169,7 @@ fn split_bodies(stored: Option<String>, operations: usize) -> Result<Vec<Option<
 }
 
 /// Deletes expired keys, and returns their number.
-pub(crate) async fn delete_expired(pool: &database::PrimaryPool) -> Result<u64, StoreError> {
+pub(crate) async fn delete_expired(pool: &PrimaryPool) -> Result<u64, StoreError> {
     let mut total = 0;
     loop {
         let mut transaction = database::begin(pool).await?;

@@ -11,7 +11,7 @@ use std::{
 
 use async_trait::async_trait;
 use fencegate::{
-    DatabaseError, FenceName, RecordKey,
+    DatabaseError, FenceName, PrimaryPool, RecordKey,
     internal::database::{
         postgres::{self as database, Timestamp},
         schema,
@@ -47,7 +47,7 @@ pub struct PostgresStore {
     record_batches: RecordBatches,
     row_batches: RowBatches,
     runner: Runner,
-    pool: database::PrimaryPool,
+    pool: PrimaryPool,
     /// Whether a second connection could be opened beside the first one.
     has_connected_twice: AtomicBool,
     exhaustion_warning: ExhaustionWarning,
@@ -59,7 +59,7 @@ impl PostgresStore {
     ///
     /// Such a pool rolls back a `begin` whose future was dropped half way. A plain pool would keep the
     /// connection inside that transaction, where the next write would be acknowledged and never committed.
-    pub fn new(pool: impl Into<database::PrimaryPool>) -> Self {
+    pub fn new(pool: impl Into<PrimaryPool>) -> Self {
         let pool = pool.into().for_current_schema();
         Self {
             catalog: Catalog::new(pool.clone()),
@@ -185,7 +185,7 @@ impl Store for PostgresStore {
     }
 
     async fn migrate(&self) -> Result<(), StoreError> {
-        Ok(schema::migrate(&self.pool).await?)
+        Ok(fencegate::migrate(&self.pool).await?)
     }
 
     async fn check(&self) -> Result<(), StoreError> {

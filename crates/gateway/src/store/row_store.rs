@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use fencegate::internal::api::store_types::RowKey;
+use fencegate::client::RowKey;
 
 use crate::model::{
     Function, JsonRow, Limits, Reader, RowPage, RowQuery, Served, ServedFinding, ServedOutline,

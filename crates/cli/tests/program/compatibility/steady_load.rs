@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use fencegate::internal::database::schema::{SCRIPT, migrate};
+use fencegate::{internal::database::schema::SCRIPT, migrate};
 use futures::future::join_all;
 use testkit::Session;
 

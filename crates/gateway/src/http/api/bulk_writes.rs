@@ -14,8 +14,9 @@ use axum::{
 };
 use fencegate::{
     FenceName,
+    client::FailedLine,
     internal::{
-        api::bodies::{FailedLine, OperationRequest},
+        api::bodies::OperationRequest,
         handler::problem::{ApiError, types::*},
     },
 };

@@ -10,8 +10,8 @@ use axum::{
 };
 use fencegate::{
     Error,
+    client::{FenceInfo, FenceStatus},
     internal::{
-        api::bodies::{FenceInfo, FenceStatus},
         fence::{Fence, NameFilter},
         handler::problem::{ApiError, types::*},
     },

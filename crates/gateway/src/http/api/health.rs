@@ -15,10 +15,8 @@ use axum::{
 };
 use fencegate::{
     DatabaseError,
-    internal::api::{
-        bodies::{DependencyHealth, GatewayHealth, ServerHealth, rfc3339},
-        overview,
-    },
+    client::{DependencyHealth, GatewayHealth, ServerHealth},
+    internal::api::bodies::rfc3339,
 };
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -28,6 +26,7 @@ use utoipa::ToSchema;
 use super::fences::uncached;
 use crate::{
     http::{Gateway, auth::*, no_answer_within, openapi::*},
+    overview,
     store::StoreError,
 };
 

@@ -3,18 +3,21 @@
 use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
-use fencegate::internal::{
-    api::{
-        bodies::{HistoryEntry, ScheduledTimeList, milliseconds},
-        overview::{ClientInfo, Overview},
+use fencegate::{
+    client::HistoryEntry,
+    internal::{
+        api::bodies::{ScheduledTimeList, milliseconds},
+        handler::problem::ApiError,
     },
-    handler::problem::ApiError,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::fences::{readable_names, uncached};
-use crate::http::{Gateway, auth::*, extract::*, openapi::*, protection_check::may_see_table};
+use crate::{
+    http::{Gateway, auth::*, extract::*, openapi::*, protection_check::may_see_table},
+    overview::{ClientInfo, Overview},
+};
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -13,12 +13,9 @@ use axum::{
 use fencegate::{
     AcquireOptions, Error, FenceName, Nonce, ScheduledTime,
     internal::{
-        api::{
-            bodies::{
-                LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, NOTHING_RELEASED, RUN_REASON,
-                RUN_SUCCEEDED, milliseconds,
-            },
-            overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
+        api::bodies::{
+            LOCK_MAY_REMAIN, LeaseResponse, MAX_REQUEST_WAIT, NOTHING_RELEASED, RUN_REASON, RUN_SUCCEEDED,
+            milliseconds,
         },
         fence::{ForceOptions, RunRequest},
         handler::problem::{ApiError, types::*},
@@ -33,13 +30,16 @@ use tokio::sync::SemaphorePermit;
 use utoipa::{IntoParams, ToSchema};
 
 use super::fences::uncached;
-use crate::http::{
-    Gateway,
-    auth::*,
-    extract::*,
-    job_delivery,
-    openapi::*,
-    proxy_nonce::{self, ProxyNonce},
+use crate::{
+    http::{
+        Gateway,
+        auth::*,
+        extract::*,
+        job_delivery,
+        openapi::*,
+        proxy_nonce::{self, ProxyNonce},
+    },
+    overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
 };
 
 /// How long a `lock-held` response waits to learn the database of the holder. It is only a hint, so it

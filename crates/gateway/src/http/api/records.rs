@@ -10,8 +10,9 @@ use axum::{
 };
 use fencegate::{
     FenceName, RecordKey,
+    client::RecordEntry,
     internal::{
-        api::bodies::{RecordEntry, WrittenRecord},
+        api::bodies::WrittenRecord,
         handler::problem::{ApiError, types::*},
     },
 };

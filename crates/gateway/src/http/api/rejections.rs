@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
-use fencegate::{
-    FenceName,
-    internal::{api::bodies::RejectionInfo, handler::problem::ApiError},
-};
+use fencegate::{FenceName, client::RejectionInfo, internal::handler::problem::ApiError};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -11,10 +11,11 @@ use axum::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use fencegate::{
     FenceName,
+    client::OperationResult,
     internal::{
         api::bodies::{
             CallOperationRequest, CompleteOperationRequest, JsonText, OperationKind, OperationRequest,
-            OperationResult, RowOperationRequest, TransactionResult,
+            RowOperationRequest, TransactionResult,
         },
         handler::problem::{ApiError, types::*},
     },

@@ -13,7 +13,7 @@ pub(super) mod responses;
 
 use std::sync::Arc;
 
-use fencegate::internal::api::bodies::{ProblemDetails, WrittenRow};
+use fencegate::{client::ProblemDetails, internal::api::bodies::WrittenRow};
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;

@@ -6,7 +6,9 @@ use fencegate::{DatabaseError, internal::database::postgres as database};
 use sqlx::{AssertSqlSafe, Row};
 
 use super::{Catalog, FunctionDefinition, ServedObjects, TableDefinition};
-use crate::model::{FindingEffect, Function, FunctionFence, ServedFinding, StoreError, Table, TableFence};
+use crate::model::{
+    FindingEffect, Function, FunctionFence, LOCAL_NAME_PATTERN, ServedFinding, StoreError, Table, TableFence,
+};
 
 impl Catalog {
     /// Checks whether these tables and functions can be served together, and returns all findings. The first
@@ -112,7 +114,7 @@ impl Catalog {
         let query = || {
             sqlx::query(include_str!("closed_schemas.sql"))
                 .bind(&names)
-                .bind(database::LOCAL_NAME_PATTERN)
+                .bind(LOCAL_NAME_PATTERN)
         };
         let rows = database::rows(&self.pool, query).await?;
         rows.iter()

@@ -16,7 +16,7 @@ mod time_settings;
 
 use std::sync::{Arc, OnceLock};
 
-use fencegate::internal::database::postgres as database;
+use fencegate::{PrimaryPool, internal::database::postgres as database};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use sqlx::{Row, types::Json};
@@ -36,8 +36,8 @@ pub(super) use self::{
 };
 use super::types::Types;
 use crate::model::{
-    FenceSetting, Function, RowError, Served, ServedFinding, ServedOutline, SessionSettings, StoreError,
-    Table,
+    FenceSetting, Function, LOCAL_NAME_PATTERN, RowError, Served, ServedFinding, ServedOutline,
+    SessionSettings, StoreError, Table,
 };
 
 const TABLE_QUERY: &str = concat!(include_str!("table.sql"), include_str!("context.sql"));
@@ -58,7 +58,7 @@ struct Described<T> {
 }
 
 pub(crate) struct Catalog {
-    pool: database::PrimaryPool,
+    pool: PrimaryPool,
     time_settings: TimeSettingsSource,
     served: OnceLock<ServedObjects>,
     tables: Cache<TableDefinition>,
@@ -69,7 +69,7 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    pub(crate) fn new(pool: database::PrimaryPool) -> Self {
+    pub(crate) fn new(pool: PrimaryPool) -> Self {
         Self {
             pool,
             time_settings: TimeSettingsSource::default(),
@@ -274,7 +274,7 @@ fn query(query: &'static str, name: &str, settings: &SessionSettings) -> databas
         .bind(name)
         .bind(&settings.time_zone)
         .bind(&settings.date_style)
-        .bind(database::LOCAL_NAME_PATTERN)
+        .bind(LOCAL_NAME_PATTERN)
 }
 
 /// Returns the message for a table or a function that cannot be served, because it is in the schema of

@@ -8,20 +8,20 @@ use std::{
     time::Duration,
 };
 
-use serde::{Deserialize, Serialize};
-#[cfg(feature = "internal")]
-use utoipa::ToSchema;
-
-use super::bodies::{FenceInfo, RejectionInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339};
-use crate::{
-    error::Error,
-    fence::{
-        Fence, JobStatus, Listing, LostProtection, NameFilter, ProtectedTable, TableRefusal, TroubledFence,
-        rejections::StoredRejection,
+use fencegate::{
+    Error, Locks,
+    client::{FenceInfo, RejectionInfo, ScheduledTimeInfo, ServerHealth},
+    internal::{
+        api::bodies::{milliseconds, rfc3339},
+        fence::{
+            Fence, JobStatus, LostProtection, NameFilter, ProtectedTable, TableRefusal, TroubledFence,
+            rejections::StoredRejection,
+        },
+        runtime::clock::Moment,
     },
-    lease::Locks,
-    runtime::clock::Moment,
 };
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// For how many of the longest held fences a lock service is queried.
 const MAX_QUERIED_LOCKS: u32 = 1_000;
@@ -34,8 +34,8 @@ pub const OTHER_DATABASE_ADVICE: &str =
     "Both databases use the same lock service and prefix: give each its own prefix in --locks";
 
 /// The servers, jobs, holders and recent troubles.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "internal", derive(ToSchema), schema(as = TroubleList))]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = TroubleList)]
 pub struct Overview {
     /// The client of this request. Absent if the gateway has no authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -89,8 +89,7 @@ pub struct Overview {
 }
 
 /// An authenticated client of a gateway.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ClientInfo {
     /// Its name.
     pub name: String,
@@ -99,8 +98,7 @@ pub struct ClientInfo {
 }
 
 /// A write that a protected table has refused.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct TableRefusalInfo {
     /// When it was refused, as RFC 3339 in whole seconds.
     pub at: Option<String>,
@@ -117,8 +115,7 @@ pub struct TableRefusalInfo {
 }
 
 /// A job, and whether it has run.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct JobInfo {
     /// Its fence.
     pub fence: String,
@@ -141,8 +138,7 @@ pub struct JobInfo {
 }
 
 /// The newest trouble of a fence.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct TroubleInfo {
     /// The fence.
     pub fence: String,
@@ -153,8 +149,7 @@ pub struct TroubleInfo {
 }
 
 /// The newest lease of a fence that has ended badly.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "internal", derive(ToSchema))]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct TroubledLeaseInfo {
     /// The fence.
     pub fence: String,
@@ -190,13 +185,21 @@ impl Overview {
             let jobs = locks.fences().jobs(filter, limit).await?;
             let troubles = locks.fences().troubled(filter, limit).await?;
             let without_token = locks.fences().jobs_without_token(filter, limit).await?;
-            let holders = read_holders(locks, filter, limit).await?;
+            let (holders, held_count) = read_holders(locks, filter, limit).await?;
             let refusals = locks.fences().recent_rejections(filter, limit).await?;
             let by_tables = locks.fences().table_refusals(u32::MAX).await?;
-            Ok::<_, Error>((jobs, troubles, without_token, holders, refusals, by_tables))
+            Ok::<_, Error>((
+                jobs,
+                troubles,
+                without_token,
+                holders,
+                held_count,
+                refusals,
+                by_tables,
+            ))
         };
         let (servers, lists) = futures::future::join(servers, lists).await;
-        let (jobs, troubles, without_token, holders, refusals, by_tables) = lists?;
+        let (jobs, troubles, without_token, holders, held_count, refusals, by_tables) = lists?;
         Ok(Self {
             servers,
             table_refusals: by_tables.into_iter().map(TableRefusalInfo::from).collect(),
@@ -207,8 +210,8 @@ impl Overview {
                 .unwrap_or_default(),
             jobs: jobs.map(|jobs| jobs.first.into_iter().map(JobInfo::from).collect()),
             jobs_without_token: without_token.iter().map(ToString::to_string).collect(),
-            held_count: holders.total,
-            fences: holders.first.into_iter().map(FenceInfo::from).collect(),
+            held_count,
+            fences: holders.into_iter().map(FenceInfo::from).collect(),
             troubles: newest_troubles(&troubles, &refusals, limit),
             troubled_leases: troubles.into_iter().map(TroubledLeaseInfo::from).collect(),
             refusals: refusals.into_iter().map(RejectionInfo::from).collect(),
@@ -260,8 +263,9 @@ fn newest_troubles(leases: &[TroubledFence], refusals: &[StoredRejection], limit
     troubles.into_iter().take(limit as usize).map(describe).collect()
 }
 
-/// Returns the fences in use, without those whose locks the lock service knows to have ended.
-async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
+/// Returns the fences in use, without those whose locks the lock service knows to have ended, and the
+/// number of all held ones.
+async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<(Vec<Fence>, u64), Error> {
     let count_held = |fences: &[Fence]| fences.iter().filter(|fence| fence.is_held).count() as u64;
     // Only a lock service knows which of its locks have waiters, or have ended.
     let searched = if locks.service().is_some() {
@@ -280,12 +284,12 @@ async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<
         not_described += count_held(&fences.split_off(limit as usize));
     }
     locks.describe_fences(fences).await;
-    holders.total = count_held(fences) + not_described;
+    let total = count_held(fences) + not_described;
 
     fences.retain(|fence| fence.is_held || fence.reserved_for.is_some());
     fences.sort_by_key(order);
     fences.truncate(limit as usize);
-    Ok(holders)
+    Ok((holders.first, total))
 }
 
 /// Runs the lock service's health check, and returns the problem if it fails or takes longer than `timeout`.

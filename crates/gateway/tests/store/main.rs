@@ -1,6 +1,5 @@
 //! The gateway's records, without HTTP.
 
-mod batches;
 mod merge_patches;
 mod record_versions;
 mod records;
