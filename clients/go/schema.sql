@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 142;
+    revision constant int := 143;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -410,7 +410,7 @@ as $$
         ('require_tables_in', 'schema'),
         ('require_token', 'fence,token'),
         ('require_ttl', 'ttl'),
-        ('reread', 'query'),
+        ('reread', 'statement,preparation'),
         ('reserved_until', 't'),
         ('reset_for_tests', ''),
         ('reset_session', 'has_rolled_back'),
@@ -465,7 +465,7 @@ as $$
         ('troubled_leases', ''),
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
-        ('try_reread', 'query'),
+        ('try_reread', 'statement,preparation'),
         ('type_parts', 'types'),
         ('uncopied_refusal', ''),
         ('unfenced_tables', 'fence,writer'),
@@ -474,7 +474,6 @@ as $$
         ('unprotect_schema', 'target'),
         ('unregister_session', 'key'),
         ('value_in_utc', 'value,sample'),
-        ('version_of', 'value'),
         ('wait', 'fence,timeout,ttl,label,token'),
         ('wait_for_attempt', 'nonce'),
         ('wait_for_renewal', 'fence,hash'),
@@ -1559,7 +1558,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 142$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 143$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -8145,18 +8144,24 @@ $file$;
 
 -- sql/rows/reread.sql
 execute $file$
--- Runs a query of the gateway that reads a written row again, and returns its only value. `set local` statements
--- may precede the query.
+-- Runs a statement of the gateway that reads a written row again, and returns its only value. If the statement
+-- executes a prepared one that this session lacks, `preparation` runs first. So the session plans it only once,
+-- although the gateway sends it as text, and cannot know the session behind a pooler.
 --
 -- The gateway calls this in a cursor, which has the snapshot of its declaration. A volatile function takes a new
 -- one, and so sees what deferred triggers have written since.
-create or replace function fencegate.reread(query text) returns text
+create or replace function fencegate.reread(statement text, preparation text) returns text
     language plpgsql volatile
 as $$
 declare
     value text;
 begin
-    execute query into value;
+    begin
+        execute statement into value;
+    exception when invalid_sql_statement_name then
+        execute preparation;
+        execute statement into value;
+    end;
     return value;
 end;
 $$;
@@ -8533,16 +8538,13 @@ $file$;
 
 -- sql/rows/try_reread.sql
 execute $file$
--- Like fencegate.reread, but returns null if the query fails, for example because a function of the request has
+-- Like fencegate.reread, but returns null if the statement fails, for example because a function of the request has
 -- changed the role or a setting.
-create or replace function fencegate.try_reread(query text) returns text
+create or replace function fencegate.try_reread(statement text, preparation text) returns text
     language plpgsql volatile
 as $$
-declare
-    value text;
 begin
-    execute query into value;
-    return value;
+    return fencegate.reread(statement, preparation);
 exception when others then
     return null;
 end;
@@ -8583,19 +8585,6 @@ declare
 begin
     converted := value;
     return converted;
-end;
-$$;
-$file$;
-
--- sql/rows/version_of.sql
-execute $file$
--- Returns the version of a row, whatever the session's settings are. In a statement that is not prepared, this
--- call is planned much faster than fencegate.row_version, which Postgres inlines.
-create or replace function fencegate.version_of(value anyelement) returns bigint
-    language plpgsql stable set timezone = 'UTC' set datestyle = 'ISO' set extra_float_digits = 1
-as $$
-begin
-    return fencegate.row_version(pg_catalog.to_json(value)::text);
 end;
 $$;
 $file$;
@@ -10751,7 +10740,7 @@ grant execute on function
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
     fencegate.reject_request(text, text[]),
-    fencegate.reread(text),
+    fencegate.reread(text, text),
     fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
@@ -10761,10 +10750,9 @@ grant execute on function
     fencegate.store_answer(text, text, bigint[], boolean[], text[], text, float8),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
-    fencegate.try_reread(text),
+    fencegate.try_reread(text, text),
     fencegate.type_parts(oid[]),
-    fencegate.value_in_utc(text, anyelement),
-    fencegate.version_of(anyelement)
+    fencegate.value_in_utc(text, anyelement)
 to public;
 $file$;
 

@@ -7,7 +7,7 @@
 //!
 //! ```sql
 //! declare fencegate_result no scroll cursor with hold for
-//!     select fencegate.store_answer('9f86...', '60e2...', array[fencegate.reread('select ...')::bigint], ...);
+//!     select fencegate.store_answer('9f86...', '60e2...', array[fencegate.reread(...)::bigint], ...);
 //! commit and chain;
 //! fetch all from fencegate_result;
 //! ```
@@ -15,7 +15,11 @@
 use fencegate::{DatabaseError, internal::database::postgres::column};
 use sqlx::{Row, postgres::PgRow};
 
-use super::{RowWriter, classify, failure::malformed_result, reread::Reread};
+use super::{
+    RowWriter, classify,
+    failure::malformed_result,
+    reread::{Reread, RereadQuery},
+};
 use crate::{
     model::{RowKey, StoreError, Version, WriteResult},
     session::{
@@ -71,7 +75,7 @@ impl RowWriter<'_> {
             caller: None,
             is_optional: false,
             version: None,
-            json: Some(query),
+            json: Some(RereadQuery::unprepared(query)),
         });
         let of_rows = std::mem::take(&mut self.rereads).into_values();
         of_rows.chain(of_bulk).collect()

@@ -16,7 +16,7 @@ use super::{
     catalog::DefinitionChecks,
     failure::{self, malformed_result},
     generated_fence::FenceInputs,
-    reread::Reread,
+    reread::{Reread, RereadQuery},
     returned_row::{self, ReturnedRow},
     row_request::{RowRequest, WriteParts, without_row},
 };
@@ -230,17 +230,19 @@ impl<'a> RowWriter<'a> {
     }
 
     fn reread(&self, scope: Scope<'a>, index: usize, key: &RowKey) -> Result<Reread, RowError> {
-        let mut sql = StatementBuilder::with_literals(scope);
-        let table = &scope.table.identifier;
-        let has_key = sql.has_key(&scope.key(key)?);
-        // A call may move the row to another fence, whose token the transaction has.
-        let is_own = if scope.table.has_late_effects {
-            sql.require_own()
-        } else {
-            sql.is_own()
-        };
+        let key = scope.key(key)?;
         let select = |value: &str| {
-            format!("select case when {is_own} then {value} end from {table} t where {has_key}")
+            let mut sql = StatementBuilder::new(scope);
+            let (table, has_key) = (&scope.table.identifier, sql.has_key(&key));
+            // A call may move the row to another fence, whose token the transaction has.
+            let is_own = if scope.table.has_late_effects {
+                sql.require_own()
+            } else {
+                sql.is_own()
+            };
+            RereadQuery::prepared(sql.finish(format_args!(
+                "select case when {is_own} then {value} end from {table} t where {has_key}"
+            )))
         };
         let json = || select(&at_most(self.transaction.limits.max_length, ROW_JSON));
         Ok(Reread {
@@ -251,7 +253,7 @@ impl<'a> RowWriter<'a> {
                 .filter(|_| scope.table.has_row_security)
                 .cloned(),
             is_optional: !scope.table.has_late_effects,
-            version: Some(select("fencegate.version_of(t.*)")),
+            version: Some(select(ROW_VERSION)),
             json: self.transaction.returns_rows.then(json),
         })
     }

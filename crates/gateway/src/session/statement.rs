@@ -99,7 +99,7 @@ impl Parameters {
 }
 
 impl Statement {
-    /// Returns the SQL, and the values of [`Parameters::elements`].
+    /// Returns the SQL, and the values of its parameters.
     pub(crate) fn into_texts(self) -> (String, Vec<Option<String>>) {
         let texts = self.parameters.into_iter().map(|parameter| match parameter {
             Parameter::Text(text) => text,
@@ -125,16 +125,16 @@ fn bind(query: database::PgQuery<'static>, parameters: &[Parameter]) -> database
     })
 }
 
-/// Returns an SQL string constant. Unlike a parameter, its value is known to the planner. All ASCII
-/// characters except letters and digits are written as hexadecimal escapes, so the text cannot inject SQL,
-/// whatever the session's settings are.
+/// Returns an SQL string constant. Unlike a parameter, its value is known to the planner. Quotes, backslashes
+/// and control characters are written as hexadecimal escapes, so the text cannot inject SQL, whatever the
+/// session's settings are.
 pub(crate) fn constant(text: &str) -> String {
     let mut constant = String::from("E'");
     for character in text.chars() {
-        if character.is_ascii_alphanumeric() || !character.is_ascii() {
-            constant.push(character);
-        } else {
+        if matches!(character, '\'' | '\\') || character.is_ascii_control() {
             constant += &format!(r"\x{:02x}", u32::from(character));
+        } else {
+            constant.push(character);
         }
     }
     constant + "'"
