@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 143;
+    revision constant int := 144;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -271,6 +271,7 @@ as $$
         ('is_brief', 't'),
         ('is_completed', 't'),
         ('is_connected', 's'),
+        ('is_current', 'fence,hash'),
         ('is_current_lock', 'key'),
         ('is_exempt', 'relation'),
         ('is_far_ahead', 'scheduled_for'),
@@ -1558,7 +1559,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 143$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 144$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -9727,6 +9728,20 @@ end;
 $$;
 $file$;
 
+-- sql/tokens/is_current.sql
+execute $file$
+-- Returns whether fencegate.refusal would find no reason, at half of its cost. It is for the gateway's reads, and
+-- must not admit a write, because it takes no lock. It is stable, so it has the snapshot of the calling statement.
+create or replace function fencegate.is_current(fence text, hash bytea) returns boolean
+    language plpgsql stable
+as $$
+begin
+    return exists (select from fencegate.current_token t
+                    where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run());
+end;
+$$;
+$file$;
+
 -- sql/tokens/is_fence_name.sql
 execute $file$
 -- Returns whether a text can be the name of a fence: 1 to 200 bytes without slashes and control characters, and not `.` or `..`.
@@ -10807,6 +10822,7 @@ grant execute on function
     fencegate.try_enter(text, text),
     fencegate.admitted_fences(bytea[]),
     fencegate.refusal(text, bytea),
+    fencegate.is_current(text, bytea),
     fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),
     fencegate.is_fence_name(text),

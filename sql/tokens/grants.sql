@@ -7,6 +7,7 @@ grant execute on function
     fencegate.try_enter(text, text),
     fencegate.admitted_fences(bytea[]),
     fencegate.refusal(text, bytea),
+    fencegate.is_current(text, bytea),
     fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),
     fencegate.is_fence_name(text),

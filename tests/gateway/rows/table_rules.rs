@@ -140,6 +140,8 @@ async fn role_without_grants_on_functions_is_fenced() {
         let requests = r#"
             PATCH billing/tables/invoice/7 | token: $current | {"note": "new"} -> 200
             PATCH billing/tables/invoice/7 | token: $stale | {"note": "late"} -> 412 token-stale
+            GET billing/tables/invoice/7 | token: $current -> 200
+            GET billing/tables/invoice/7 | token: $stale -> 412 token-stale
         "#;
         client
             .exchange([("stale", &stale), ("current", &current)], requests)

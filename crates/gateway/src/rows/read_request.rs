@@ -1,6 +1,6 @@
 //! What the read of one row and a list have in common: the token's check, and the commit.
 //!
-//! The statement that reads also checks the token. `fencegate.refusal` is stable, so it has the statement's
+//! The statement that reads also checks the token. `fencegate.is_current` is stable, so it has the statement's
 //! snapshot. A snapshot in which the token is current has all writes of older holders. The check takes no
 //! lock that a takeover waits for.
 
@@ -69,7 +69,7 @@ impl<'a, S: Sync> ReadRequest<'a, S> {
         }
         let fence = sql.text(Some(self.reader.fence.as_str()));
         let hash = sql.parameters.bytes(&token.hash);
-        let is_current = format!("(fencegate.refusal({fence}, {hash})).reason is null");
+        let is_current = format!("fencegate.is_current({fence}, {hash})");
         Ok(Some(RequestRejection::Token.unless(&is_current, "")))
     }
 }
