@@ -114,8 +114,8 @@ pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]
 }
 
 /// Like [`send`], and runs the statements `cleanup` in a transaction that follows at once, in the same round
-/// trip. Their failure does not change the outcome, and leaves that transaction open. Also returns whether
-/// everything after the commit has succeeded.
+/// trip. Their failure does not change the outcome, and leaves that transaction open. Also returns whether the
+/// server has ended its transaction, as it does if the commit itself fails.
 pub async fn send_and_clean_up(
     connection: &mut PgConnection,
     last_statements: &[&str],
@@ -147,8 +147,14 @@ pub async fn send_and_clean_up(
         }
     });
     match sent.await {
-        Ok(is_clean) => (CommitOutcome::Committed(rows), is_clean),
-        Err(error) => (CommitOutcome::of_error(error, completed >= before_commit), false),
+        Ok(has_ended) => (CommitOutcome::Committed(rows), has_ended),
+        Err(error) => {
+            let has_reached_commit = completed >= before_commit;
+            (
+                CommitOutcome::of_error(error, has_reached_commit),
+                has_reached_commit,
+            )
+        }
     }
 }
 

@@ -337,14 +337,19 @@ impl RequestSession {
         let reset = reset.map(|_| session_reset::reset(self.has_rolled_back));
         let cleanup = Vec::from_iter(after.iter().copied().chain(reset.as_deref()));
         let sent = database::send_and_clean_up(self.session.connection(), before, &cleanup);
-        let (outcome, is_clean) = Box::pin(sent).await;
+        let (outcome, has_ended) = Box::pin(sent).await;
         if matches!(outcome, CommitOutcome::Committed(_)) {
             self.is_saved |= self.caller.take().is_some() && !self.is_pooled;
-            if !is_clean {
+            if !has_ended {
                 self.failure = Some(ConnectionFailure::NotReset);
             }
         }
-        self.settle(outcome, TransactionState::Open)
+        let result = self.settle(outcome, TransactionState::Open);
+        if has_ended && self.is_in_transaction() && self.is_usable() {
+            // The commit has failed. Without a transaction, the rollback that follows would log a warning.
+            let _ = Box::pin(self.control("begin")).await;
+        }
+        result
     }
 
     fn settle(
