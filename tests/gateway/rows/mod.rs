@@ -7,6 +7,7 @@ mod bulk_writes;
 mod catalog_cost;
 mod concurrency;
 mod database_timeouts;
+mod deferred_triggers;
 mod exhausted_tables;
 mod fence_prefixes;
 mod fences;

@@ -6,7 +6,7 @@ use fencegate_gateway::http::Config;
 use serde_json::{Value, json};
 use testkit::{Backend, PgBouncer, Session, gateway::HttpClient};
 
-use super::{ServedTables, serve};
+use super::serve;
 
 /// `probe` describes its session. `litter` changes all of that, and its deferred trigger needs the changes.
 const FUNCTIONS: &str = "
@@ -192,125 +192,6 @@ async fn deferred_trigger_runs_as_it_does_in_psql() {
     }
     let children = "select string_agg(name, ' ' order by name) from child";
     assert_eq!(sql.text(children).await, "direct pooled");
-}
-
-/// The trigger of `shipment` must not run before that of `sale` has added the lines.
-#[tokio::test]
-async fn deferred_trigger_that_another_one_causes_sees_all_of_its_work() {
-    let create = "
-        create table sale (id int primary key, number text);
-        create table shipment (id int); create table line (shipment int); create table outbox (lines int);
-        create function ship() returns trigger language plpgsql as $$ begin
-            insert into shipment values (new.id);
-            insert into line values (new.id), (new.id);
-            update sale set number = 'S' || id where id = new.id;
-            return null;
-        end $$;
-        create function announce() returns trigger language plpgsql as $$ begin
-            insert into outbox select count(*) from line where shipment = new.id;
-            return null;
-        end $$;
-        create constraint trigger ship after insert on sale initially deferred
-            for each row execute function ship();
-        create constraint trigger announce after insert on shipment initially deferred
-            for each row execute function announce();
-        create function sell(id int) returns void language sql as 'insert into sale values (id)'";
-    let mut served =
-        ServedTables::with_functions(&[create], &["sale:fence=billing"], &["sell:fence=billing"]).await;
-    let requests = r#"
-        POST billing/functions/sell | token: $t | idempotency-key: k | {"id": 1} -> 204
-        POST billing/tables/sale | token: $t | idempotency-key: k | prefer: return=representation | {"id": 2}
-        -> 201 | {"number": "S2"}
-        POST billing/tables/sale | token: $t | [{"id": 3}] -> 201
-        POST billing/tables/sale | token: $t | prefer: return=representation | [{"id": 4}]
-        -> 201 | [{"number": "S4"}]
-    "#;
-    served.as_holder(requests).await;
-    assert_eq!(served.rows("outbox").await, "(2) (2) (2) (2)");
-}
-
-/// `post` must see the total of `add_up`, which was queued first. `balance` must see both entries of `book`.
-#[tokio::test]
-async fn deferred_triggers_of_several_tables_keep_their_order() {
-    let create = "
-        create table sale (id int primary key, total int default 0, is_closed boolean);
-        create table item (amount int); create table posted (total int);
-        create table entry (id serial primary key, amount int); create table payment (id int primary key);
-        insert into sale values (1);
-        create function add_up() returns trigger language plpgsql
-            as 'begin update sale set total = total + new.amount; return null; end';
-        create function post() returns trigger language plpgsql
-            as 'begin insert into posted select total from sale; return null; end';
-        create function book() returns trigger language plpgsql as $$ begin
-            insert into entry (amount) values (2); insert into entry (amount) values (-2); return null;
-        end $$;
-        create function balance() returns trigger language plpgsql
-            as 'begin assert (select sum(amount) from entry) = 0; return null; end';
-        create constraint trigger add_up after insert on item initially deferred
-            for each row execute function add_up();
-        create constraint trigger post after update of is_closed on sale initially deferred
-            for each row execute function post();
-        create constraint trigger book after insert on payment initially deferred
-            for each row execute function book();
-        create constraint trigger balance after insert on entry initially deferred
-            for each row execute function balance();
-        create function add_item() returns void language sql as 'insert into item values (40)'";
-    let tables = [
-        "sale:fence=billing",
-        "entry:fence=billing",
-        "payment:fence=billing",
-    ];
-    let mut served = ServedTables::with_functions(&[create], &tables, &["add_item:fence=billing"]).await;
-    let token = served.client.acquire("billing").await;
-    let insert = |table, value| json!({"op": "insert", "fence": "billing", "table": table, "value": value});
-    for operations in [
-        [
-            json!({"op": "call", "fence": "billing", "function": "add_item"}),
-            json!({"op": "patch", "fence": "billing", "table": "sale", "key": 1, "value": {"is_closed": true}}),
-        ],
-        [
-            insert("entry", json!({"amount": 0})),
-            insert("payment", json!({"id": 1})),
-        ],
-    ] {
-        let body = json!({"tokens": {"billing": token}, "operations": operations});
-        let request = served.client.request("POST", "/v1/transactions");
-        request.body(body.to_string()).await.expect(200);
-    }
-    assert_eq!(served.rows("posted").await, "(40)");
-    assert_eq!(served.rows("entry").await, "(1,0) (2,2) (3,-2)");
-}
-
-#[tokio::test]
-async fn only_deferred_trigger_waits_for_the_commit_if_it_could_act_otherwise() {
-    let create = "
-        create table named (id int primary key); create table other (n int constraint same check (n > 0));
-        create table parent (id int primary key);
-        create table child (id int primary key references parent initially deferred);
-        create table fee (id int primary key, seen int);
-        create function adopt() returns trigger language plpgsql
-            as 'begin insert into parent values (new.id); return null; end';
-        create function charge() returns trigger language plpgsql as $$ begin
-            if new.id = 1 then insert into fee values (2); INSERT INTO public.fee values (3); end if;
-            update fee set seen = (select count(*) from fee) where id = new.id;
-            return null;
-        end $$;
-        create constraint trigger same after insert on named initially deferred
-            for each row execute function adopt();
-        create constraint trigger late after insert on child initially deferred
-            for each row execute function adopt();
-        create constraint trigger charge after insert on fee initially deferred
-            for each row execute function charge()";
-    let tables = ["named:fence=billing", "child:fence=billing", "fee:fence=billing"];
-    let mut served = ServedTables::start(&[create], &tables).await;
-    let requests = r#"
-        POST billing/tables/named | token: $t | {"id": 5} -> 201
-        POST billing/tables/child | token: $t | ({"id": 7}|[{"id": 7}]) -> 409 row-refused
-        POST billing/tables/fee | token: $t | {"id": 1} -> 201
-    "#;
-    served.as_holder(requests).await;
-    assert_eq!(served.rows("parent").await, "(5)");
-    assert_eq!(served.rows("fee").await, "(1,3) (2,3) (3,3)");
 }
 
 /// PL/pgSQL remembers the row type of the table, and a new table of the same name has another one.

@@ -176,6 +176,9 @@ impl<'a> PendingTransaction<'a> {
                     .map_err(|error| transaction.failed(index, error))?;
             }
         }
+        if let Some(caller) = self.caller_of_commit() {
+            rows.switch_caller(&caller).await?;
+        }
         rows.commit(&mut written).await?;
         Ok(TransactionOutcome {
             written,
@@ -190,6 +193,16 @@ impl<'a> PendingTransaction<'a> {
             self.definitions
                 .caller(&self.transaction.client, operation.fence(), served),
         )
+    }
+
+    /// Returns for whom the deferred triggers run: the last caller, with the last tenant. Without a tenant,
+    /// row security would hide the rows that they have to check.
+    fn caller_of_commit(&self) -> Option<Caller> {
+        let operations = self.transaction.operations.iter().rev();
+        let mut callers = operations.filter_map(|operation| self.caller_of(operation));
+        let last = callers.next()?;
+        let tenant = last.tenant.or_else(|| callers.find_map(|caller| caller.tenant));
+        Some(Caller { tenant, ..last })
     }
 
     /// The results of all calls share the limit of one response.
