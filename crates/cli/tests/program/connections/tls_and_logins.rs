@@ -21,11 +21,12 @@ async fn doctor_and_demo_log_in_over_tls() {
         "export ETCDCTL_API=3; {etcdctl} user add root:hunter2 && {etcdctl} user grant-role root root && {etcdctl} auth enable"
     ));
     let certificates = format!("?ca={files}/ca.pem&cert={files}/client.pem&key={files}/client.key");
-    for server in [
+    let servers = [
         format!("etcds://root:hunter2@{}", etcd.endpoint()),
         #[cfg(feature = "zookeeper-tls")]
         format!("zookeepers://root:hunter2@{}", zookeeper.secure_endpoint()),
-    ] {
+    ];
+    for server in servers {
         let doctor = |url: &str| format!("fencegate doctor --store sqlite:store.db --locks '{url}'");
         // A warning: the service has one server. The first handshake of a JVM can outlast the timeout.
         let healthy = doctor(&format!("{server}{certificates}"));
