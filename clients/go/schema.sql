@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 144;
+    revision constant int := 145;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -411,7 +411,7 @@ as $$
         ('require_tables_in', 'schema'),
         ('require_token', 'fence,token'),
         ('require_ttl', 'ttl'),
-        ('reread', 'statement,preparation'),
+        ('reread', 'statement,preparation,parameter'),
         ('reserved_until', 't'),
         ('reset_for_tests', ''),
         ('reset_session', 'has_rolled_back'),
@@ -466,7 +466,7 @@ as $$
         ('troubled_leases', ''),
         ('try_enter', 'fence,token'),
         ('try_lock_token', 'holder'),
-        ('try_reread', 'statement,preparation'),
+        ('try_reread', 'statement,preparation,parameter'),
         ('type_parts', 'types'),
         ('uncopied_refusal', ''),
         ('unfenced_tables', 'fence,writer'),
@@ -1559,7 +1559,7 @@ $file$)
     end loop;
 
     -- Returns the revision of the installed schema.
-    create or replace function fencegate.revision() returns int language sql stable as $$select 144$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 145$$;
 
 
 -- sql/arrivals/complete_hash.sql
@@ -8147,18 +8147,19 @@ $file$;
 execute $file$
 -- Runs a statement of the gateway that reads a written row again, and returns its only value. If the statement
 -- executes a prepared one that this session lacks, `preparation` runs first. So the session plans it only once,
--- although the gateway sends it as text, and cannot know the session behind a pooler.
+-- although the gateway sends it as text, and cannot know the session behind a pooler. `parameter` is the
+-- statement's $1.
 --
 -- The gateway calls this in a cursor, which has the snapshot of its declaration. A volatile function takes a new
 -- one, and so sees what deferred triggers have written since.
-create or replace function fencegate.reread(statement text, preparation text) returns text
+create or replace function fencegate.reread(statement text, preparation text, parameter text) returns text
     language plpgsql volatile
 as $$
 declare
     value text;
 begin
     begin
-        execute statement into value;
+        execute statement into value using parameter;
     exception when invalid_sql_statement_name then
         execute preparation;
         execute statement into value;
@@ -8541,11 +8542,11 @@ $file$;
 execute $file$
 -- Like fencegate.reread, but returns null if the statement fails, for example because a function of the request has
 -- changed the role or a setting.
-create or replace function fencegate.try_reread(statement text, preparation text) returns text
+create or replace function fencegate.try_reread(statement text, preparation text, parameter text) returns text
     language plpgsql volatile
 as $$
 begin
-    return fencegate.reread(statement, preparation);
+    return fencegate.reread(statement, preparation, parameter);
 exception when others then
     return null;
 end;
@@ -10755,7 +10756,7 @@ grant execute on function
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
     fencegate.reject_request(text, text[]),
-    fencegate.reread(text, text),
+    fencegate.reread(text, text, text),
     fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
@@ -10765,7 +10766,7 @@ grant execute on function
     fencegate.store_answer(text, text, bigint[], boolean[], text[], text, float8),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
-    fencegate.try_reread(text, text),
+    fencegate.try_reread(text, text, text),
     fencegate.type_parts(oid[]),
     fencegate.value_in_utc(text, anyelement)
 to public;

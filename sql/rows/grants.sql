@@ -10,7 +10,7 @@ grant execute on function
     fencegate.key_text(anyelement),
     fencegate.planned_code_version(oid),
     fencegate.reject_request(text, text[]),
-    fencegate.reread(text, text),
+    fencegate.reread(text, text, text),
     fencegate.reset_session(boolean),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
@@ -20,7 +20,7 @@ grant execute on function
     fencegate.store_answer(text, text, bigint[], boolean[], text[], text, float8),
     fencegate.stored_answer(bytea),
     fencegate.table_code(oid),
-    fencegate.try_reread(text, text),
+    fencegate.try_reread(text, text, text),
     fencegate.type_parts(oid[]),
     fencegate.value_in_utc(text, anyelement)
 to public;

@@ -114,8 +114,8 @@ pub(crate) async fn send(connection: &mut PgConnection, last_statements: &[&str]
 }
 
 /// Like [`send`], and runs the statements `cleanup` in a transaction that follows at once, in the same round
-/// trip. Their failure does not change the outcome, and leaves that transaction open. Also returns whether the
-/// server has ended its transaction, as it does if the commit itself fails.
+/// trip. Their failure does not change the outcome, and leaves that transaction open. Also returns whether
+/// the server has ended its transaction, as it does if the commit itself fails.
 pub async fn send_and_clean_up(
     connection: &mut PgConnection,
     last_statements: &[&str],

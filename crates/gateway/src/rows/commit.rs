@@ -2,8 +2,9 @@
 //! response under the idempotency key, and resets the session if needed.
 //!
 //! Deferred triggers can change a row during the commit. Firing them earlier with `set constraints` would
-//! change their order, and so their results. Instead, the last statement is the query of a cursor `with hold`.
-//! Postgres runs that during the commit, after the deferred triggers, and an error in it still rolls back.
+//! change their order, and so their results. Instead, the last statement is the query of a cursor `with
+//! hold`. Postgres runs that during the commit, after the deferred triggers, and an error in it still rolls
+//! back.
 //!
 //! ```sql
 //! declare fencegate_result no scroll cursor with hold for
@@ -15,11 +16,7 @@
 use fencegate::{DatabaseError, internal::database::postgres::column};
 use sqlx::{Row, postgres::PgRow};
 
-use super::{
-    RowWriter, classify,
-    failure::malformed_result,
-    reread::{Reread, RereadQuery},
-};
+use super::{RowWriter, classify, failure::malformed_result, reread::Reread};
 use crate::{
     model::{RowKey, StoreError, Version, WriteResult},
     session::{
@@ -69,14 +66,7 @@ impl RowWriter<'_> {
 
     fn take_rereads(&mut self) -> Vec<Reread> {
         let bulk = self.written_bulk.as_ref();
-        let of_bulk = bulk.and_then(|bulk| bulk.reread_query(self.transaction));
-        let of_bulk = of_bulk.map(|query| Reread {
-            index: 0,
-            caller: None,
-            is_optional: false,
-            version: None,
-            json: Some(RereadQuery::unprepared(query)),
-        });
+        let of_bulk = bulk.and_then(|bulk| bulk.reread(self.transaction));
         let of_rows = std::mem::take(&mut self.rereads).into_values();
         of_rows.chain(of_bulk).collect()
     }

@@ -1,8 +1,8 @@
 //! What the read of one row and a list have in common: the token's check, and the commit.
 //!
-//! The statement that reads also checks the token. `fencegate.is_current` is stable, so it has the statement's
-//! snapshot. A snapshot in which the token is current has all writes of older holders. The check takes no
-//! lock that a takeover waits for.
+//! The statement that reads also checks the token. `fencegate.is_current` is stable, so it has the
+//! statement's snapshot. A snapshot in which the token is current has all writes of older holders. The check
+//! takes no lock that a takeover waits for.
 
 use async_trait::async_trait;
 

@@ -33,6 +33,8 @@ pub(super) struct Reread {
 pub(super) struct RereadQuery {
     statement: String,
     preparation: Option<String>,
+    /// The expression for the statement's `$1`.
+    parameter: String,
 }
 
 impl RereadQuery {
@@ -45,13 +47,16 @@ impl RereadQuery {
         Self {
             statement: format!("execute {name} ({values})"),
             preparation: Some(format!("prepare {name} ({types}) as {sql}")),
+            parameter: "null".into(),
         }
     }
 
-    pub(super) fn unprepared(statement: String) -> Self {
+    /// Returns a query that is planned each time, and whose `$1` is the value of this setting.
+    pub(super) fn with_setting(statement: String, name: &str) -> Self {
         Self {
             statement,
             preparation: None,
+            parameter: format!("pg_catalog.current_setting('{name}')"),
         }
     }
 }
@@ -69,6 +74,9 @@ impl Reread {
         };
         let statement = constant(&(settings + &query.statement));
         let preparation = literal(query.preparation.as_deref());
-        format!("fencegate.{function}({statement}, {preparation})")
+        format!(
+            "fencegate.{function}({statement}, {preparation}, {})",
+            query.parameter
+        )
     }
 }

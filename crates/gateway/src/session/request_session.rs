@@ -323,7 +323,8 @@ impl RequestSession {
     }
 
     /// Like [`Self::commit`], with further statements in the same round trip. Returns their rows, followed by
-    /// that of the reset. If a statement after the commit fails, only its rows and the later ones are missing.
+    /// that of the reset. If a statement after the commit fails, only its rows and the later ones are
+    /// missing.
     pub(crate) async fn commit_between(
         &mut self,
         before: &[&str],

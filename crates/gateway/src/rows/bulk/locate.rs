@@ -4,8 +4,8 @@
 //! gets the original error, because a prefix can also fail for other reasons, such as a reference to a later
 //! row.
 //!
-//! Each attempt runs the deferred constraints and triggers at once. It is rolled back, but can use up sequence
-//! values.
+//! Each attempt runs the deferred constraints and triggers at once. It is rolled back, but can use up
+//! sequence values.
 
 use fencegate::internal::database::SqlState;
 use sqlx::AssertSqlSafe;
@@ -109,11 +109,12 @@ impl<'a> RowWriter<'a> {
         let first = bulk.next_source(indexes).await.ok()?;
         let write = async {
             self.write_rows(bulk, indexes, first).await?;
-            let reread = bulk.reread_query(self.transaction);
-            for statement in ["set constraints all immediate"]
-                .into_iter()
-                .chain(reread.as_deref())
-            {
+            let mut statements = vec!["set constraints all immediate".to_owned()];
+            if let Some(reread) = bulk.reread(self.transaction) {
+                let json = reread.json.iter().map(|query| reread.expression(query, &[]));
+                statements.extend(json.map(|json| format!("select {json}")));
+            }
+            for statement in statements {
                 let query = sqlx::query(AssertSqlSafe(statement)).persistent(false);
                 self.session.fetch(query).await?;
             }

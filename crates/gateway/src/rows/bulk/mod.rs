@@ -31,6 +31,7 @@ use super::{
     builder::{ROW_JSON, Scope, StatementBuilder, at_most},
     defaults,
     generated_fence::{FenceInputs, OmittedInput},
+    reread::{Reread, RereadQuery},
 };
 use crate::{
     model::{BulkOperation, Resolution, StoreError, Transaction, WriteResult, WrittenRows},
@@ -218,9 +219,9 @@ impl<'a> RowWriter<'a> {
 }
 
 impl<'a> Bulk<'a> {
-    /// Returns the query that checks that no trigger has moved a written row to another fence, if that is
-    /// possible. Its value is the rows if the caller wants them, and otherwise null.
-    pub(super) fn reread_query(&self, transaction: &Transaction) -> Option<String> {
+    /// Returns the read that checks that no trigger has moved a written row to another fence, if that is
+    /// possible. Its JSON is the rows if the caller wants them, and otherwise null.
+    pub(super) fn reread(&self, transaction: &Transaction) -> Option<Reread> {
         if !self.needs_keys {
             return None;
         }
@@ -231,21 +232,23 @@ impl<'a> Bulk<'a> {
         }));
         let is_own = sql.require_own();
         let rows = format!(
-            "pg_catalog.json_array_elements(pg_catalog.current_setting('{KEYS_SETTING}')::json)
-             with ordinality w (key, n) join {} t on {has_key}",
+            "pg_catalog.json_array_elements($1::json) with ordinality w (key, n) join {} t on {has_key}",
             self.scope.table.identifier
         );
-        if !transaction.returns_rows {
-            return Some(format!(
-                "select max(case when {is_own} then null::text end) from {rows}"
-            ));
-        }
-        let json = format!("string_agg(case when {is_own} then {ROW_JSON} end, ',' order by w.n)");
-        let json = format!("(select '[' || coalesce({json}, '') || ']' from {rows})");
-        Some(format!(
-            "select {}",
-            at_most(transaction.limits.max_length, &json)
-        ))
+        let query = if transaction.returns_rows {
+            let json = format!("string_agg(case when {is_own} then {ROW_JSON} end, ',' order by w.n)");
+            let json = format!("(select '[' || coalesce({json}, '') || ']' from {rows})");
+            format!("select {}", at_most(transaction.limits.max_length, &json))
+        } else {
+            format!("select max(case when {is_own} then null::text end) from {rows}")
+        };
+        Some(Reread {
+            index: 0,
+            caller: None,
+            is_optional: false,
+            version: None,
+            json: Some(RereadQuery::with_setting(query, KEYS_SETTING)),
+        })
     }
 
     fn is_upsert(&self) -> bool {
