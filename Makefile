@@ -14,8 +14,7 @@ help:
 
 demo: ## Watch a paused lock holder wake up, write, and be refused (LOCKS=etcd or zookeeper)
 	@tools/install-dependencies build $(filter etcd zookeeper,$(LOCKS))
-	@# With an example, cargo gives all crates the features of the tests, so `make test` can reuse them.
-	@cargo build --bin fencegate --example stale_writer
+	@cargo build --bin fencegate
 	@$(if $(LOCKS),tools/demo target/debug/fencegate $(LOCKS),target/debug/fencegate demo)
 
 example-two-services: ## Watch a token travel from a Python worker to a Node.js service
