@@ -84,7 +84,7 @@ fuzz: ## Make up tokens, names, URLs, headers and patches (SECONDS=30 for each k
 			-max_total_time=$(SECONDS) -max_len=600 -print_final_stats=1; \
 	done
 
-test-long: ## Run the checks that continuous integration leaves to the night, with all features, in an hour
+test-long: ## Run the checks that continuous integration leaves to the night, with all features, in an hour or two
 	@TEST_FEATURES=--all-features .ci/run .ci/long-plan
 
 check: ## Run continuous integration, test-long with all versions and combinations, and the slowest tests
