@@ -255,6 +255,24 @@ async fn deferred_check_sees_its_tenants_rows_after_an_operation_without_a_tenan
     assert_eq!(served.rows("note").await, r#"(1,"")"#);
 }
 
+#[tokio::test]
+async fn deferred_trigger_may_leave_a_role_without_rights() {
+    let switch = "
+        create role clerk;
+        create function switch() returns trigger language plpgsql as 'begin set local role clerk; return null; end';
+        create constraint trigger switch after insert on outbox initially deferred
+            for each row execute function switch()";
+    let mut served = ServedTables::start(&[SALES, switch], &[SALE_TABLE]).await;
+    let requests = r#"
+        POST billing/tables/sale | token: $t | {"id": 1} -> 201
+        POST billing/tables/sale | token: $t | idempotency-key: a | [{"id": 2}] -> 201
+        POST billing/tables/sale | token: $t | idempotency-key: b | prefer: return=representation | {"id": 3}
+        -> 201 | {"number": "S3"}
+    "#;
+    served.as_holder(requests).await;
+    assert_eq!(served.rows("outbox").await, "(1) (2) (3)");
+}
+
 /// The trigger closes the gateway's cursor, so the statement after the commit fails, as it does after a cancel.
 #[tokio::test]
 async fn commit_whose_result_is_lost_is_not_reported_as_failed() {

@@ -28,15 +28,16 @@ use crate::{
 const DECLARE_CURSOR: &str = "declare fencegate_result no scroll cursor with hold for";
 const FETCH_CURSOR: [&str; 2] = ["fetch all from fencegate_result", "close fencegate_result"];
 
+/// A deferred trigger may switch the role, so the cursor first restores the one from before the commit.
+const SAVE_ROLE: &str =
+    "select where pg_catalog.set_config('fencegate.role', pg_catalog.current_setting('role'), true) is null";
+const RESTORE_ROLE: &str =
+    "pg_catalog.set_config('role', pg_catalog.current_setting('fencegate.role'), true)";
+
 /// A function may have switched to a role that cannot use our schema. The declaration then needs the
 /// gateway's role, and the deferred triggers that of the function.
-const SUSPEND_ROLE: [&str; 2] = [
-    "select where pg_catalog.set_config('fencegate.role', pg_catalog.current_setting('role'), true) is null",
-    "select where case when not pg_catalog.has_schema_privilege('fencegate', 'usage')
-                       then pg_catalog.set_config('role', null, true) is null end",
-];
-const RESUME_ROLE: &str =
-    "select where pg_catalog.set_config('role', pg_catalog.current_setting('fencegate.role'), true) is null";
+const SUSPEND_ROLE: &str = "select where case when not pg_catalog.has_schema_privilege('fencegate', 'usage')
+                                              then pg_catalog.set_config('role', null, true) is null end";
 
 /// Has the body of the response until the commit.
 const BODY_SETTING: &str = "fencegate.body";
@@ -83,11 +84,14 @@ impl RowWriter<'_> {
         if rereads.is_empty() {
             return self.session.commit_between(&[&last], &[]).await;
         }
-        let declare = format!("{DECLARE_CURSOR} {last}");
-        let mut statements = vec![declare.as_str()];
-        if rereads.iter().any(|reread| reread.is_optional) {
-            statements = [&SUSPEND_ROLE[..], &statements, &[RESUME_ROLE]].concat();
-        }
+        // Postgres evaluates such a subquery before the rest of the statement.
+        let declare = format!("{DECLARE_CURSOR} {last} where (select {RESTORE_ROLE}) is not null");
+        let resume_role = format!("select where {RESTORE_ROLE} is null");
+        let statements = if rereads.iter().any(|reread| reread.is_optional) {
+            vec![SAVE_ROLE, SUSPEND_ROLE, &declare, &resume_role]
+        } else {
+            vec![SAVE_ROLE, &declare]
+        };
         self.session.commit_between(&statements, &FETCH_CURSOR).await
     }
 
